@@ -59,14 +59,15 @@ pub struct GatewayConfig {
     pub drills: DrillsConfig,
     /// Every file on the disk that was read, including secrets and certificates. Changes to them trigger a reload.
     pub files: Vec<PathBuf>,
-    /// Path and text of the node's own file and of the files that it includes.
+    /// Path and text of the node's local configuration file and of the files that it includes.
     pub sources: Vec<(PathBuf, Arc<str>)>,
     /// Path and text of the schemas, OpenAPI documents and templates that the node's own files name.
     pub body_files: Vec<(PathBuf, Arc<str>)>,
-    /// The files of the documents. Paths in settings may lead there instead of to the disk.
+    /// The files bundled in the cluster's configuration documents. Paths in settings may lead there instead of to the disk.
     pub carried: CarriedFiles,
     pub held: HeldDocuments,
-    /// The inputs that the documents were built with, so that the next configuration can keep a document whose secret has gone.
+    /// The local files and environment variables that the configuration documents were built with, so that the next configuration can keep
+    /// serving a document whose secret has disappeared.
     pub inputs: DocumentInputs,
 }
 
@@ -118,12 +119,12 @@ impl GatewayConfig {
         self.objects.is_some() && name.starts_with(OBJECT_PREFIX)
     }
 
-    /// Returns the content of a file that a setting names, if it travels in a document.
+    /// Returns the content of a file that a setting names, if it is bundled in a cluster-stored configuration document.
     pub fn carried_file(&self, path: &Path) -> Option<&[u8]> {
         self.carried.get(path)
     }
 
-    /// The routes of one document, in a configuration that is made of documents alone.
+    /// Returns the routes of one cluster-stored configuration document, in a configuration that is made of such documents alone.
     pub fn routes_of<'g>(&'g self, document: &'g str) -> impl Iterator<Item = &'g Arc<Route>> {
         let all = self.routes.as_slice();
         // Routes follow each other by the names of their documents, except for those that tell the status of messages, which come last.

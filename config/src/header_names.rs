@@ -52,7 +52,8 @@ impl NamedHeaders {
     }
 }
 
-/// The header names in the order in which they were met. Those of one part lie between a [`mark`](Self::mark) and the part's end.
+/// The header names found while a configuration is read, in order. Those of one route, service or other definition lie between a
+/// [`mark`](Self::mark) and that definition's end.
 #[derive(Default)]
 pub struct HeaderNameLog {
     named: Vec<Named>,
@@ -77,7 +78,7 @@ impl HeaderNameLog {
         Ok(self.implied(name))
     }
 
-    /// Records and returns a header name that a key implies without spelling it, such as a default.
+    /// Records and returns a header name that a configuration key implies without spelling it, such as a default.
     pub(crate) fn implied(&mut self, name: HeaderName) -> HeaderName {
         self.named.push(Named::Header(name.clone()));
         name
@@ -105,7 +106,7 @@ impl HeaderNameLog {
         self.named.push(Named::Sent(sent.clone()));
     }
 
-    /// Records the header names of another part as names of the current part.
+    /// Records the header names that another definition uses, such as a service, as also used by the definition being read.
     pub(crate) fn include(&mut self, names: &NamedHeaders) {
         let Some(lists) = &names.0 else { return };
         self.named.extend(lists.headers.iter().cloned().map(Named::Header));

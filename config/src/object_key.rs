@@ -33,7 +33,7 @@ pub enum ObjectKind {
     Event,
 }
 
-/// The name of each kind, its version, and its name in paths.
+/// The name, API version and plural resource name of each Kubernetes kind.
 const KINDS: [(ObjectKind, &str, &str, &str); 14] = [
     (ObjectKind::Namespace, "Namespace", "v1", "namespaces"),
     (ObjectKind::Service, "Service", "v1", "services"),
@@ -80,7 +80,7 @@ impl ObjectKind {
         matches!(self, Self::Secret | Self::ConfigMap)
     }
 
-    /// The path of the collection in a namespace, or in all if that is empty.
+    /// Returns the Kubernetes API path that lists this kind in a namespace, or in all namespaces if that is empty.
     pub fn path(self, namespace: &str) -> String {
         let (_, _, version, plural) = KINDS[self as usize];
         let root = if version == "v1" { "api" } else { "apis" };
@@ -144,7 +144,7 @@ impl fmt::Display for ObjectKey {
 }
 
 impl SourceLocation {
-    /// Returns the Kubernetes object that this part comes from, such as `HTTPRoute shop/orders`.
+    /// Returns the Kubernetes object that the configuration at this location was translated from, such as `HTTPRoute shop/orders`.
     pub fn object(&self) -> Option<String> {
         self.object_key().map(|key| key.to_string())
     }

@@ -1,4 +1,5 @@
-//! Makes a document of a file: collects its includes and the public files that it names, and blanks out the sections of a node.
+//! Packs a configuration file into a document for the cluster to store: collects its includes and the public files that it names, and
+//! blanks out per-node sections such as `[listen]`.
 
 mod proto_imports;
 
@@ -22,7 +23,7 @@ use std::{
 };
 use toml::de::{DeTable, DeValue};
 
-/// The problems that keep a file from being packed. The node reports all others.
+/// The error codes that keep a configuration file from being packed for storage in the cluster. The receiving node reports all others.
 const FAILURES: [&str; 4] = [codes::UNREADABLE_FILE, codes::OUTSIDE_DOCUMENT, codes::PRIVATE_KEY_IN_DOCUMENT, codes::BAD_DOCUMENT];
 
 /// A configuration file bundled with its includes and public files, ready to be sent to the cluster as a document.
@@ -143,7 +144,7 @@ impl Packer<'_> {
         self.files.entry(name.into()).or_insert_with(|| content.into());
     }
 
-    /// Returns the path of a file within the document, or reports that the file is outside it.
+    /// Returns the path of a file within the configuration document being packed, or reports that the file is outside it.
     fn name(&mut self, path: &Path, at: Span) -> Option<String> {
         let name = path.strip_prefix(self.folder).ok().and_then(Path::to_str).and_then(normalize);
         if name.is_none() {

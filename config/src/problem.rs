@@ -34,7 +34,7 @@ pub struct ConfigProblem {
     pub message: String,
     /// How to correct the problem.
     pub help: Option<String>,
-    /// Other places that are involved, such as the first of two definitions.
+    /// Other source locations involved in the configuration problem, such as the first of two definitions.
     pub also: Vec<SourceLocation>,
     /// The source line at `place`, with secrets masked. Empty if there is none.
     pub line: String,
@@ -50,7 +50,7 @@ pub enum Severity {
 }
 
 impl ConfigProblem {
-    /// Creates the warning that a certificate of the part at `place` expires soon.
+    /// Creates the warning that a certificate configured at `place` expires soon.
     pub fn expiring_certificate(place: SourceLocation, message: String) -> Self {
         Self::warning(codes::CERTIFICATE_EXPIRES, place, message, "put a new one in its place; no restart is needed")
     }
@@ -225,8 +225,8 @@ impl SpannedProblem {
         self
     }
 
-    /// Reduces a problem to its code and place if it is about a value from a variable or a file of the node. Viewers can have drafts
-    /// checked, and a draft can name a secret at any key.
+    /// Reduces a configuration problem to its code and location if it is about a value from an environment variable or a local file.
+    /// Read-only operators can have a proposed configuration checked, and it can name a secret at any key.
     fn withhold_external_value(&mut self, texts: &SourceTexts) {
         let mut places = [&self.at].into_iter().chain(&self.also);
         if !places.any(|at| texts.document_of(at.file).is_some() && texts.is_external(*at)) {
@@ -260,7 +260,7 @@ impl ProblemList {
         self.push(Severity::Warning, code, at, message.into())
     }
 
-    /// Reports a mistake in the `text` of a file that the configuration names `at`.
+    /// Reports a mistake in `text`, the content of a file that the configuration refers to at the span `at`.
     pub(crate) fn error_in_file(&mut self, code: &'static str, at: Span, path: &Path, text: &str, mistake: FileMistake) {
         // A line of JSON may be the whole file.
         const LINE_MAX: usize = 400;
@@ -284,23 +284,24 @@ impl ProblemList {
         self.all.len()
     }
 
-    /// The problems after the first `from`.
+    /// Returns the configuration problems from index `from` on.
     pub(crate) fn since(&self, from: usize) -> &[SpannedProblem] {
         &self.all[from..]
     }
 
-    /// Removes the problems after the first `from`.
+    /// Removes the configuration problems from index `from` on.
     pub(crate) fn truncate(&mut self, from: usize) {
         self.errors -= self.all.drain(from..).filter(|problem| problem.severity == Severity::Error).count();
     }
 
-    /// Removes the problems at the places for which `is_dropped` holds.
+    /// Removes the configuration problems whose source span meets `is_dropped`.
     pub(crate) fn drop_at(&mut self, is_dropped: impl Fn(Span) -> bool) {
         self.all.retain(|problem| !is_dropped(problem.at));
         self.errors = self.all.iter().filter(|problem| problem.severity == Severity::Error).count();
     }
 
-    /// Makes a related location the main one of each problem if only the former meets `is_preferred`. Returns whether any changed.
+    /// Swaps each configuration problem's main source location with a related one, if only the related one meets `is_preferred`. Returns
+    /// whether any was swapped.
     pub(crate) fn prefer_places(&mut self, is_preferred: impl Fn(Span) -> bool) -> bool {
         let mut has_moved = false;
         for problem in self.all.iter_mut().filter(|problem| !is_preferred(problem.at) && problem.in_file.is_none()) {
@@ -312,7 +313,7 @@ impl ProblemList {
         has_moved
     }
 
-    /// Appends a text to the messages of the problems after the first `from`.
+    /// Appends `text` to the messages of the configuration problems from index `from` on.
     pub(crate) fn add_to_messages(&mut self, from: usize, text: &str) {
         for problem in &mut self.all[from..] {
             problem.message += text;

@@ -1,6 +1,7 @@
-//! All by which a route keeps callers out, as one value, and the one question about two of them: is this at least as strict as that?
+//! Collects all access restrictions of a route in one value, and decides whether one such value is at least as strict as another.
 //!
-//! `--allow-open`, narrower routes, locks, files with another name and documents that a node cannot serve all ask it here.
+//! This comparison is used for `--allow-open`, narrower routes, locked settings, files with another name, and configuration documents that
+//! a node cannot serve.
 
 use crate::{
     AccessRules, AuthProvider, AuthRule, Expression, LimitMode, NetworkRules, ProcessorConfig, ProcessorFailure, ProcessorWithRoute,
@@ -159,7 +160,8 @@ impl<'r> Protection<'r> {
         self.lacks_of(other).next().is_none()
     }
 
-    /// Returns the guards by which `other` may refuse a request that this protection admits. A guard that cannot be compared is included.
+    /// Returns the kinds of access restriction by which `other` may refuse a request that `self` admits. A restriction that cannot be
+    /// compared is included.
     pub fn lacks_of(self, other: Self) -> impl Iterator<Item = Guard> {
         use Guard::{Allow, Claims, Conditions, Credentials, Deny, Processors, Providers, Refusal, Roles, Scopes};
         let all = [Refusal, Credentials, Providers, Scopes, Roles, Claims, Allow, Deny, Conditions, Processors];
@@ -265,7 +267,7 @@ fn is_as_strict(own: &ProcessorConfig, wanted: &ProcessorConfig) -> bool {
         && (*failure == ProcessorFailure::Refuse || *failure == wanted.failure)
 }
 
-/// Whether every caller that meets `own` meets `wanted`.
+/// Whether every caller that has the values (such as scopes or roles) required by `own` also has those required by `wanted`.
 fn implies(own: &RequiredValues, wanted: &RequiredValues) -> bool {
     let is_met = |has: &[Arc<str>]| wanted.is_met(|value| has.iter().any(|own| **own == *value));
     (own.is_whole || !wanted.is_whole)

@@ -1,4 +1,5 @@
-//! Records what is read from files and variables, so that a result can be used again for as long as they stay the same.
+//! Records the files and environment variables that a configuration reads, so that what was built from them can be reused while they stay
+//! the same.
 
 use crate::{ColdSort as _, ConfigSource};
 use std::{
@@ -43,11 +44,12 @@ impl ExternalInputs {
     }
 }
 
-/// A configuration source for one assembly. It reads each input once, so that all documents that name a file see the same content.
+/// A source of files and environment variables for one build of the configuration. It reads each once, so that all configuration documents
+/// that name a file see the same content.
 pub(crate) struct RecordingSource<'s> {
     source: &'s dyn ConfigSource,
     answers: RefCell<ExternalInputs>,
-    /// The inputs that were read since the last [`take_inputs`](Self::take_inputs).
+    /// The files and environment variables that were read since the last [`take_inputs`](Self::take_inputs).
     asked: RefCell<ExternalInputs>,
 }
 
@@ -66,7 +68,7 @@ impl<'s> RecordingSource<'s> {
         self.asked.take()
     }
 
-    /// Whether these recorded inputs still have the same values.
+    /// Whether these recorded files and environment variables still have the same values.
     pub(crate) fn confirms(&self, inputs: &ExternalInputs) -> bool {
         inputs.0.iter().all(|(question, answer)| self.answer(question) == *answer)
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-/// A value of the request as the caller has sent it, by its name.
+/// The name of a header, cookie or query parameter whose value is read as the caller has sent it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum SentValue {
     /// A request header, by its name in lower case.
@@ -29,7 +29,7 @@ impl CertificateField {
     pub const ALL: [Self; 9] =
         [Self::Subject, Self::Issuer, Self::CommonName, Self::Dns, Self::Uri, Self::Email, Self::Serial, Self::Fingerprint, Self::Der];
 
-    /// Returns the name that is written after `cert.`.
+    /// Returns the client certificate field's name in a placeholder, such as `subject` in `{cert.subject}`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Subject => "subject",
@@ -94,7 +94,7 @@ impl RequestVariable {
         matches!(self, Self::Key | Self::Scheme | Self::Port | Self::Path | Self::RequestUri | Self::Cache)
     }
 
-    /// Returns the name that is written in braces.
+    /// Returns the request variable's name in a placeholder, such as `host` in `{host}`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Client => "client",

@@ -1,14 +1,15 @@
-//! Decides which sections a file may have: those of a node are in its own file, those that nodes share may be in documents.
+//! Decides which sections a configuration file may have. Per-node sections are in the node's local file; those that all nodes share may be
+//! in configuration documents stored in the cluster.
 
 use crate::{MAIN_DOCUMENT, file::ConfigReader, problem::codes, source_text::Span};
 use toml::de::DeTable;
 
-/// The sections that differ between nodes.
+/// The top-level configuration sections that differ between nodes.
 pub(crate) const NODE_SECTIONS: [&str; 11] =
     ["node", "cluster", "config", "listen", "acme", "cache", "kubernetes", "key_vault", "admin", "telemetry", "drills"];
 /// The configuration sections that apply to the routes of all documents (the configuration files stored in the cluster).
 const MAIN_SECTIONS: [&str; 5] = ["defaults", "auth", "ban", "tokens", "redis"];
-/// The shared sections that any document may have.
+/// The cluster-wide sections that any configuration document may have, and not only the one named `main`.
 const DOCUMENT_SECTIONS: [&str; 6] = ["service", "api", "queue", "processor", "route", "limit"];
 
 /// The role in which a configuration file and its includes are read. It decides which sections are allowed.
@@ -18,22 +19,22 @@ pub(crate) enum FileRole<'d> {
     Own,
     /// The node's own file, when routes and the other shared sections come from documents stored in the cluster.
     OwnBesideDocuments,
-    /// The node's own file, of which only `[key_vault]` and `[node]` are wanted.
+    /// The node's local configuration file, read only for its `[key_vault]` and `[node]` sections.
     KeyVaultAccess,
     Document(&'d str),
     /// A file that is being packed to be stored in the cluster as a document, whose name is not known yet.
     Draft,
 }
 
-/// A shared section in the node's own file.
+/// A cluster-wide configuration section, such as `[service]`, found in the node's local file.
 pub(crate) struct SharedSection {
     pub(crate) name: &'static str,
     pub(crate) at: Span,
 }
 
 impl FileRole<'_> {
-    /// Removes the sections that a file in this role does not use, so that their files and variables are never read. Returns the shared
-    /// sections of the node's own file except `[auth]`, which may be there for operators.
+    /// Removes the sections that a configuration file in this role does not use, so that their files and variables are never read. Returns
+    /// the cluster-wide sections of the node's own file except `[auth]`, which may be there to authenticate operators.
     pub(crate) fn select_sections(self, file: u32, table: &mut DeTable<'_>, r: &mut ConfigReader<'_>) -> Vec<SharedSection> {
         if self == Self::KeyVaultAccess {
             let sections = NODE_SECTIONS.into_iter().chain(MAIN_SECTIONS).chain(DOCUMENT_SECTIONS);
@@ -70,7 +71,7 @@ impl FileRole<'_> {
 }
 
 impl SharedSection {
-    /// Reports the section in the file of a node that takes it from the cluster.
+    /// Reports that this section may not be in the local configuration file, because the node gets it from the cluster.
     pub(crate) fn report(&self, r: &mut ConfigReader<'_>) {
         let header = if self.name == "route" { "[[route]]".to_string() } else { format!("[{}]", self.name) };
         let message = format!("{header} cannot be in the file of a node with source = \"cluster\"");

@@ -23,7 +23,7 @@ impl<T> Clone for Definition<T> {
     }
 }
 
-/// A checked processor with the name of its service, which is resolved later.
+/// The checked definition of an external processor, with the name of its service, which is resolved later.
 pub(crate) struct ProcessorDefinition {
     pub(crate) config: Arc<ProcessorConfig>,
     pub(crate) service: Spanned<Arc<str>>,

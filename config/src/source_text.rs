@@ -58,7 +58,8 @@ pub(crate) struct SourceText {
 /// The lowest file number for files of cluster-stored documents. The node's own files have lower ones; its main file is 0.
 const FIRST_IN_DOCUMENTS: u32 = 1 << 31;
 
-/// The numbers of the files of documents. A path keeps its number from one assembly to the next, so that spans stay valid.
+/// The ids of the source files of cluster-stored configuration documents. A path keeps its id from one build of the configuration to the
+/// next, so that spans stay valid.
 #[derive(Debug, Default)]
 pub(crate) struct FileNumbers {
     by_path: HashMap<PathBuf, u32>,
@@ -77,7 +78,7 @@ impl FileNumbers {
         self.by_path.retain(|_, file| is_used(*file));
     }
 
-    /// Whether file numbers are running out. No number is given twice.
+    /// Whether the ids for configuration source files are running out. No id is used twice.
     pub(crate) fn is_running_out(&self) -> bool {
         self.given > FIRST_IN_DOCUMENTS / 2
     }
@@ -86,26 +87,26 @@ impl FileNumbers {
 /// All files that were read.
 #[derive(Debug, Default)]
 pub struct SourceTexts {
-    /// All files with their numbers, in the order in which they were read.
+    /// All configuration source files with their ids, in the order in which they were read.
     all: Vec<(u32, Arc<SourceText>)>,
-    /// Positions in `all` of the files of documents.
+    /// The index in `all` of each file of a cluster-stored configuration document, by file id.
     positions: HashMap<u32, usize, FnvBuildHasher>,
-    /// Assigns numbers to the files of documents. `Some` while documents are read.
+    /// Assigns ids to the files of cluster-stored configuration documents. `Some` while these are read.
     numbers: Option<FileNumbers>,
-    /// The places of secrets, in the order in which they were found.
+    /// The spans of secrets in the configuration files, in the order in which they were found.
     secrets: Vec<SecretPlace>,
-    /// The places of [`SecretPlace::External`].
+    /// The spans of configuration values that come from an environment variable or a local file ([`SecretPlace::External`]).
     external: BTreeSet<Span>,
-    /// Sections with syntax errors. Keys that seem to be missing there may only have been unreadable.
+    /// TOML sections with syntax errors. Keys that seem to be missing there may only have been unreadable.
     damaged: Vec<Span>,
 }
 
-/// A range of a file that has or names what may be a secret.
+/// A span of a configuration file that contains or refers to a possible secret.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SecretPlace {
-    /// The secret is written in this range.
+    /// The secret is written literally in this span of a configuration file.
     Written(Span),
-    /// The value in this range comes from a variable or a file of the node.
+    /// The configuration value in this span comes from an environment variable or a local file.
     External(Span),
 }
 
@@ -125,15 +126,15 @@ impl SourceTexts {
         file
     }
 
-    /// Adds a file, unless it is there: a document may be read a second time for its routes.
+    /// Adds a source file unless it was already added: a configuration document may be read a second time for its routes.
     pub(crate) fn insert(&mut self, file: u32, text: Arc<SourceText>) {
         if file < FIRST_IN_DOCUMENTS || *self.positions.entry(file).or_insert(self.all.len()) == self.all.len() {
             self.all.push((file, text));
         }
     }
 
-    /// Returns a copy with the node's own source files and those whose number `is_wanted`, for reading one more document. That document's
-    /// files get numbers that no other has.
+    /// Returns a copy with the node's own source files and those whose number `is_wanted`, for reading one more configuration document.
+    /// That document's files get numbers that no other has.
     pub(crate) fn only(&self, is_wanted: impl Fn(u32) -> bool) -> Self {
         let is_kept = |file: u32| file < FIRST_IN_DOCUMENTS || is_wanted(file);
         let mut kept =
@@ -162,7 +163,7 @@ impl SourceTexts {
         TextsMark { files: self.all.len(), secrets: self.secrets.len() }
     }
 
-    /// Returns the files and the secrets that were added since `mark`.
+    /// Returns the configuration source files and the spans of secrets that were recorded since the checkpoint `mark`.
     pub(crate) fn since(&self, mark: TextsMark) -> (Vec<(u32, Arc<SourceText>)>, Vec<SecretPlace>) {
         (self.all[mark.files..].to_vec(), self.secrets[mark.secrets..].to_vec())
     }
@@ -175,7 +176,8 @@ impl SourceTexts {
         &self.all[self.position(file)].1
     }
 
-    /// Sorts the node's own files first, then documents by name, each with its files in the order in which they were read.
+    /// Returns the sort key of a source file: the node's local files first, then configuration documents by name, each with its files in
+    /// the order in which they were read.
     pub(crate) fn order(&self, file: u32) -> (Option<&str>, usize) {
         (self.document_of(file), self.position(file))
     }
@@ -194,7 +196,7 @@ impl SourceTexts {
         self.get(file).text.lines().all(|line| line.trim_start().is_empty() || line.trim_start().starts_with('#'))
     }
 
-    /// Returns the name of the document that a file belongs to, or `None` for the node's own files.
+    /// Returns the name of the cluster-stored configuration document that a file belongs to, or `None` for the node's own files.
     pub(crate) fn document_of(&self, file: u32) -> Option<&str> {
         if file < FIRST_IN_DOCUMENTS {
             return None;
@@ -206,12 +208,13 @@ impl SourceTexts {
         self.get(at.file).text.get(at.start as usize..at.end as usize).unwrap_or_default()
     }
 
-    /// Masks a range wherever its line is shown.
+    /// Marks a span of a configuration file as secret, so that it is masked wherever its line is shown.
     pub(crate) fn mark_secret(&mut self, at: Span) {
         self.add_secret(SecretPlace::Written(at));
     }
 
-    /// Notes that a value comes from a variable or a file of the node, so that no problem of a document quotes it.
+    /// Records that a value comes from an environment variable or a local file, so that no error or warning about a configuration document
+    /// quotes it.
     pub(crate) fn mark_external(&mut self, at: Span) {
         self.add_secret(SecretPlace::External(at));
     }
@@ -223,7 +226,7 @@ impl SourceTexts {
         }
     }
 
-    /// Whether a range is, or lies within, a value that comes from a variable or a file of the node.
+    /// Whether a span is, or lies within, a configuration value that comes from an environment variable or a local file.
     pub(crate) fn is_external(&self, at: Span) -> bool {
         let nearest = self.external.range(..=Span { end: u32::MAX, ..at }).next_back();
         nearest.is_some_and(|value| value.file == at.file && value.end >= at.end)
@@ -305,12 +308,12 @@ pub struct SourceLocation {
 }
 
 impl SourceLocation {
-    /// The name of the document. `None` for the node's own files.
+    /// Returns the name of the cluster-stored configuration document that contains this location. `None` for the node's own files.
     pub fn document(&self) -> Option<&str> {
         split_document_path(&self.file).map(|(document, _)| document)
     }
 
-    /// The path of the file within its document. `None` for the node's own files.
+    /// Returns the path of the file within its cluster-stored configuration document. `None` for the node's own files.
     pub fn file_in_document(&self) -> Option<&str> {
         split_document_path(&self.file).map(|(_, file)| file)
     }

@@ -29,8 +29,9 @@ pub fn trespasses(old: &GatewayConfig, new: &GatewayConfig, is_own: &dyn Fn(&str
     trespasses_of_undo(old, new, None, is_own)
 }
 
-/// Like [`trespasses`], for a rollback of a document to its state in `earlier`. The rollback may take back requests that others' routes of
-/// that time have gained since, and may name what the document named then.
+/// Finds what a rollback of a configuration document to its state in `earlier` takes from others' documents, as [`trespasses`] does for a
+/// change. The rollback may take back requests that others' routes of that time have gained since, and may refer to what the document
+/// referred to then.
 pub fn trespasses_of_undo(
     old: &GatewayConfig,
     new: &GatewayConfig,
@@ -96,7 +97,8 @@ fn has_same_match(gateway: &GatewayConfig, route: &Route) -> bool {
     same_id.any(|other| other.place.document() == route.place.document() && is_same(&other.matcher, &route.matcher))
 }
 
-/// Identifies the route of an unchanged document. Its id may depend on other documents.
+/// Identifies a route of an unchanged configuration document by its source location and match index, because its id may depend on other
+/// documents.
 fn position(route: &Route) -> (&Path, u32, u32, usize) {
     (&route.place.file, route.place.line, route.place.column, route.matcher.position())
 }
@@ -105,8 +107,8 @@ fn named(route: &Route) -> String {
     format!("route `{}` ({})", route.id, route.matcher.match_text)
 }
 
-/// Describes the requests that a route of an unchanged document loses: `HEAD` to a route that names it for the same path, or others through
-/// new listeners or another `path_case` from `[defaults]`.
+/// Describes the requests that a route of an unchanged configuration document loses when another document changes: `HEAD` to a route that
+/// names it for the same path, or others through new listeners or another `path_case` from `[defaults]`.
 fn lost_requests(before: &Route, now: &Route) -> Option<String> {
     let has_head = |route: &Route| route.matcher.methods.contains(&Method::HEAD);
     let lost = if has_head(before) && !has_head(now) {
@@ -122,11 +124,11 @@ fn lost_requests(before: &Route, now: &Route) -> Option<String> {
 }
 
 struct Search<'a> {
-    /// The routes of other documents before the change.
+    /// The routes of the configuration documents that the operator may not edit, before the change being checked.
     others: RouteIndex<'a>,
-    /// The operator's routes before the change.
+    /// The routes of the configuration documents that the operator may edit, before the change being checked.
     own: RouteIndex<'a>,
-    /// The routes of other documents after the change, by [`position`].
+    /// The routes of the configuration documents that the operator may not edit, after the change being checked, by [`position`].
     others_now: &'a HashMap<(&'a Path, u32, u32, usize), &'a Route>,
     comparisons: usize,
 }
@@ -162,8 +164,8 @@ pub(crate) fn precedes(a: &Route, b: &Route) -> bool {
 /// Maps the kind and name of a service, queue, limit or processor to the first route or API that names it, and to where it is defined.
 type NamedParts<'a> = BTreeMap<(&'static str, &'a str), (String, &'a SourceLocation)>;
 
-/// Returns the services, queues, limits and processors of other documents that the operator's documents name. The limits of `[defaults]`
-/// and the processors of `main` are for all routes.
+/// Returns the services, queues, limits and processors that the operator's configuration documents use but other documents define. The
+/// limits of `[defaults]` and the processors of the document `main` are for all routes.
 fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedParts<'a> {
     let services = gateway.services.iter().map(|service| (("service", service.name.as_str()), &service.place));
     let limits = gateway.limits.iter().filter(|limit| !gateway.default_limits.iter().any(|name| **name == *limit.name.as_str()));

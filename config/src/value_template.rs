@@ -29,15 +29,15 @@ pub enum ValueTemplatePart {
     Claim(Arc<str>),
     /// An attribute of the caller's client.
     Attribute(Arc<str>),
-    /// A field of the certificate that a provider has accepted.
+    /// A field of the client certificate that an authentication provider has accepted.
     Certificate(CertificateField),
     Sent(SentValue),
-    /// The result of an expression. It is always the only part of its template.
+    /// The result of a CEL expression. It is always the only part of its template.
     Computed(Arc<Expression>),
 }
 
 impl ValueTemplate {
-    /// The placeholders with a dot, as messages list them.
+    /// The placeholders that have a prefix, such as `header.NAME`, as error messages list them.
     pub(crate) const PREFIXED_NAMES: [&str; 6] = [
         "header.NAME",
         "cookie.NAME",

@@ -39,7 +39,7 @@ impl VaultSecret {
         }
     }
 
-    /// The secret that a path of a configuration stands for. `None` for a file.
+    /// Returns the Azure Key Vault secret whose URL is configured in place of a file path. `None` for an ordinary file.
     pub fn of_path(path: &Path) -> Option<Self> {
         Self::parse(path.to_str().filter(|path| path.starts_with("https://"))?).ok()
     }

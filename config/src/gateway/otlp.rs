@@ -19,7 +19,7 @@ pub struct OtlpConfig {
     /// The attributes of log records, if they are not the default ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_fields: Option<AccessLogFormat>,
-    /// Share of requests to trace, of those whose caller does not decide.
+    /// The share of requests to trace, among those whose caller makes no sampling decision.
     pub sample: Ratio,
     /// Whether every caller may decide that its request is traced, and not only trusted proxies.
     pub trust_callers: bool,

@@ -42,7 +42,7 @@ pub enum ProcessorProtocol {
 pub enum ShownPart {
     None,
     Head,
-    /// The body, together with the head.
+    /// The external processor gets the body as well as the HTTP head.
     Body,
 }
 

@@ -43,7 +43,7 @@ pub enum QueueKind {
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum QueueStore {
-    /// Files on the disk of each node. `size` limits them on each node.
+    /// The queue's messages are stored in files on each node's disk, up to `size` per node.
     Disk {
         size: ByteSize,
     },
@@ -64,7 +64,8 @@ pub struct AmqpQueue {
     pub address: Arc<str>,
     pub virtual_host: Option<Arc<str>>,
     pub sign_in: AmqpSignIn,
-    /// The files named in these settings that come from a document. They are read for each connection.
+    /// The files that the broker settings name and that are bundled in a cluster-stored configuration document. They are read for each
+    /// connection.
     #[serde(skip)]
     pub carried: CarriedFiles,
 }
@@ -91,7 +92,7 @@ pub struct QueueDelivery {
     pub at_once: u64,
     pub rate: Option<Rate>,
     pub attempts: u32,
-    /// The response statuses that use up a delivery attempt. `None` means the default ones.
+    /// The response statuses that use up one of a queued message's delivery attempts. `None` means the default ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub statuses: Option<Vec<u16>>,
     /// The minimum delay before the second delivery attempt.
@@ -114,13 +115,13 @@ pub struct Enqueue {
     /// The dotted path of the JSON field that holds the idempotency key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id_in_body: Option<Arc<str>>,
-    /// The status of the response to a request that has been stored.
+    /// The HTTP status that the caller gets once its request is stored in the queue.
     pub status: u16,
     #[serde(serialize_with = "header_names")]
     pub headers: Vec<HeaderName>,
-    /// Whether only requests with `Prefer: respond-async` are stored.
+    /// Whether only requests with `Prefer: respond-async` are stored in the queue.
     pub is_on_request: bool,
-    /// The path prefix of the status pages of messages, if the route has such pages.
+    /// The path prefix at which callers look up the status of their queued requests, if the route offers that.
     pub status_path: Option<Arc<str>>,
 }
 
@@ -156,7 +157,7 @@ impl QueueConfig {
 }
 
 impl Enqueue {
-    /// The last segment of a status page's path.
+    /// The name of the capture for the last segment of the path at which a caller looks up the status of its queued request.
     pub const TICKET: &str = "ticket";
 
     /// Whether a header is a credential that is never stored in a message, whatever the providers are.

@@ -12,7 +12,8 @@ pub struct RedisConfig {
     pub tls: bool,
     /// PEM file with the trusted CAs; `None` means those of the system.
     pub ca: Option<PathBuf>,
-    /// The files named in these settings that come from a document. They are read for each connection.
+    /// The files that the Redis settings name and that are bundled in a cluster-stored configuration document. They are read for each
+    /// connection.
     #[serde(skip)]
     pub carried: crate::CarriedFiles,
     /// Client certificate for servers that ask for one.

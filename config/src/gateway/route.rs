@@ -44,7 +44,7 @@ pub struct Route {
     /// The directory that the route serves. If the route also has a service, a file that exists is served instead.
     pub files: Option<Arc<FileFolder>>,
     pub errors: Option<Arc<ErrorPages>>,
-    /// With versions, requests follow the route of their version in place of this one.
+    /// The API versions of this route. If set, a request is handled by the route of its API version instead of this one.
     pub versions: Option<Box<RouteVersions>>,
     /// With an OpenAPI document, requests follow the route of their operation in place of this one.
     pub operations: Option<Box<RouteOperations>>,
@@ -69,7 +69,7 @@ pub struct Route {
     pub providers: Box<[Arc<AuthProvider>]>,
     /// How many of the providers must accept the caller.
     pub auth_rule: AuthRule,
-    /// What the caller's identity needs.
+    /// The scopes, roles and token claims that a caller must have, and the networks that are exempt from authentication.
     pub access: Arc<AccessRules>,
     pub rules: Option<Arc<RouteRules>>,
     /// Web pages that may call the route. If `None`, the endpoints answer preflight requests.
@@ -101,7 +101,7 @@ pub struct Route {
     pub double_slash: bool,
     /// Whether double escapes such as `%252F` are passed on; otherwise the request is refused.
     pub double_escape: bool,
-    /// Whether a transparent route refuses a path of which a reading leads above the root.
+    /// Whether a route with `transparent` refuses a path that, in any way an endpoint may interpret it, leads above the root.
     pub refuses_above_root: bool,
     /// Whether upgrades are allowed: to a WebSocket, and with `transparent` to other protocols.
     pub websocket: bool,
@@ -110,7 +110,7 @@ pub struct Route {
     pub place: SourceLocation,
 }
 
-/// The identity of one build of a route, which the route shares with its copies.
+/// Identifies one construction of a route from its configuration. Clones share it, which shows that a route was reused and not rebuilt.
 #[derive(Clone, Debug, Default)]
 pub struct RouteBuild(Arc<()>);
 
@@ -388,8 +388,9 @@ pub struct RequestRewrite {
     pub query_templates: Vec<(Arc<str>, ValueTemplate)>,
     /// Names of those parameters whose value comes from a variable. It is masked wherever it would be shown.
     pub query_masked: Vec<Arc<str>>,
-    /// The query parameters to remove. Here and in `query_keep`, a trailing `*` matches any rest of a name.
+    /// The query parameters to remove. A trailing `*` matches any rest of a name.
     pub query_remove: Vec<Arc<str>>,
+    /// If set, the only query parameters of the caller that are kept. A trailing `*` matches any rest of a name.
     pub query_keep: Option<Vec<Arc<str>>>,
     pub body: Vec<BodyStep>,
 }
@@ -435,7 +436,7 @@ pub struct ResponseRewrite {
     /// Whether `headers` also changes shoal's own errors. `None` if the file does not say.
     pub always: Option<bool>,
     pub body: Vec<BodyStep>,
-    /// The largest body that `body` reads. `None` for the default.
+    /// The maximum size of a response body that the steps in `body` read. `None` for the default.
     pub max_body: Option<ByteSize>,
     /// Header edits that are applied after `headers` if the status is below 400.
     pub on_success: Option<Box<HeaderEdits>>,
@@ -518,7 +519,7 @@ pub enum CorsOrigin {
     /// Allows every origin and echoes it in the response, so that browsers send cookies. Only an HTTPRoute can ask for it.
     Each,
     Exact(Arc<str>),
-    /// Any subdomain of this name.
+    /// Allows CORS origins on any subdomain of `name`.
     Below {
         scheme: Arc<str>,
         name: Arc<str>,

@@ -106,7 +106,8 @@ pub struct SpreadPolicy {
     /// The share of healthy endpoints in a priority level below which health is ignored there; Envoy's `healthy_panic_threshold`.
     pub panic_threshold: Ratio,
     pub slow_start: SlowStart,
-    /// How many times its normal load a healthy endpoint may get before a farther level is used; Envoy's `overprovisioning_factor`.
+    /// How many times its normal load a healthy endpoint may get before requests spill over to the next priority level; Envoy's
+    /// `overprovisioning_factor`.
     pub spill: f64,
     /// How long a priority level of endpoints must have had more capacity before it gets more requests.
     #[serde(serialize_with = "super::serialize_duration")]
@@ -119,7 +120,7 @@ pub struct SlowStart {
     /// Time until the full weight is reached; zero turns slow start off.
     #[serde(serialize_with = "super::serialize_duration")]
     pub window: Duration,
-    /// Share of the weight at the start.
+    /// The fraction of its full load balancing weight that an endpoint has when slow start begins.
     pub weight_min: Ratio,
 }
 
@@ -153,8 +154,9 @@ pub struct Deadlines {
     /// The timeout from the end of the request to the response headers.
     #[serde(serialize_with = "super::serialize_duration")]
     pub first_byte: Duration,
-    /// Whether the file sets `first_byte`. The default does not apply to a gRPC call with a deadline of its own. Not described, so that
-    /// nodes of earlier releases compute the same revision for the same file.
+    /// Whether the configuration sets the `first_byte` timeout explicitly. The default does not apply to a gRPC call with a deadline of its
+    /// own. Left out of the configuration's JSON description, so that nodes of earlier releases compute the same revision hash for the same
+    /// file.
     #[serde(skip)]
     pub is_first_byte_written: bool,
     /// The longest pause between two parts of the response body.

@@ -11,10 +11,11 @@ pub struct TelemetryConfig {
     pub requests: RecentRequestsConfig,
     /// The settings for export by OTLP. `None` if nothing is sent.
     pub otlp: Option<OtlpConfig>,
-    /// The maximum size of the stored usage.
+    /// The maximum size of the stored API usage statistics.
     pub usage_size: ByteSize,
-    /// Whether usage counts are recorded. `usage_addresses` says whether they include the addresses of anonymous callers.
+    /// Whether API usage counts are recorded.
     pub usage: bool,
+    /// Whether API usage counts include the IP addresses of anonymous callers.
     pub usage_addresses: bool,
     /// Maximum number of time series; further ones are counted under `_other`.
     pub max_series: usize,
@@ -28,7 +29,7 @@ pub struct RecentRequestsConfig {
     /// The time to the start of the response above which a request counts as slow.
     #[serde(serialize_with = "super::serialize_duration")]
     pub slow: Duration,
-    /// Share of all other requests that are remembered as well.
+    /// The share of ordinary requests that is sampled for `shoal requests`, in addition to notable ones such as slow requests.
     pub share: Ratio,
 }
 
@@ -37,7 +38,7 @@ pub struct AccessLogConfig {
     pub to: AccessLogTarget,
     /// Share of requests with a status below 400 that are logged.
     pub success: Ratio,
-    /// Share of all other requests that are logged.
+    /// The access log's sampling rate for requests that are refused or have a status of 400 or above.
     pub errors: Ratio,
     /// Request headers to log in addition to the fixed fields.
     #[serde(serialize_with = "super::header_names")]
@@ -48,7 +49,7 @@ pub struct AccessLogConfig {
     /// Headers whose values are masked.
     #[serde(serialize_with = "super::header_names")]
     pub redact: Vec<HeaderName>,
-    /// Parameters in which providers take credentials.
+    /// The query parameters from which authentication providers read credentials.
     #[serde(skip)]
     pub credential_parameters: Vec<Arc<str>>,
     /// The format of access log lines. `None` means JSON with all fields.

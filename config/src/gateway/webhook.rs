@@ -8,20 +8,20 @@ use std::time::Duration;
 /// Svix's name for `webhook-signature`.
 pub static SVIX_SIGNATURE: HeaderName = HeaderName::from_static("svix-signature");
 
-/// Which signatures of a body are accepted.
+/// The settings for verifying the signature of a webhook's body.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct WebhookPolicy {
     pub sender: WebhookSender,
     /// The signing secrets; a signature by any of them is accepted. Those in base64 have no prefix and no padding.
     pub secrets: Vec<Secret>,
-    /// Whether the key is what a secret decodes to, and not its text.
+    /// Whether the HMAC key is the base64-decoded webhook secret instead of the secret's text.
     pub is_base64: bool,
-    /// How far the signed time may be from the node's, in both directions. GitHub and Shopify sign no time.
+    /// How far a webhook's signed timestamp may be from the node's clock, in both directions. GitHub and Shopify sign no time.
     #[serde(serialize_with = "super::serialize_duration")]
     pub tolerance: Duration,
 }
 
-/// A way to sign a body with HMAC-SHA256.
+/// The scheme by which a webhook sender, such as GitHub or Stripe, signs a body with HMAC-SHA256.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum WebhookSender {
@@ -34,7 +34,7 @@ pub enum WebhookSender {
 }
 
 impl WebhookSender {
-    /// The header with the signatures, unless the provider names another.
+    /// Returns the header that carries this sender's webhook signatures, unless the authentication provider names another.
     pub fn header(self) -> HeaderName {
         HeaderName::from_static(match self {
             Self::GitHub => "x-hub-signature-256",

@@ -1,4 +1,5 @@
-//! The documents of a configuration that are kept in an older version or closed, and what documents have read of the node.
+//! Tracks the configuration documents that a node serves in an older version or answers with 503, and the local files and environment
+//! variables that each document has read.
 
 use crate::{GatewayConfig, Route, RouteId, SourceLocation, recording_source::ExternalInputs};
 use serde::Serialize;
@@ -19,17 +20,18 @@ pub enum HeldState {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HeldDocument {
     pub state: HeldState,
-    /// Why the document's current version cannot be served.
+    /// Why the configuration document's current version cannot be served.
     pub why: String,
 }
 
-/// The documents of a configuration that are not served in their current version: kept in an older one, or closed.
+/// The configuration documents that are not served in their current version: an older version is served, or their routes answer 503.
 #[derive(Clone, Default, Debug)]
 pub struct HeldDocuments {
     pub documents: BTreeMap<Arc<str>, HeldDocument>,
     /// The routes that answer 503 because they belong to, or depend on, a configuration document that cannot be served.
     pub(crate) closed_routes: HashSet<RouteId>,
-    /// Whether a closed document has a protected route whose match cannot be read. Any open route may get its requests.
+    /// Whether a configuration document that cannot be served has an access-restricted route with an unreadable match. Any unrestricted
+    /// route might get that route's requests.
     pub(crate) has_unplaced_route: bool,
 }
 
@@ -52,7 +54,7 @@ impl HeldDocuments {
         self.documents.get(document).is_some_and(|held| held.state == state)
     }
 
-    /// Whether a route answers 503 because of a closed document.
+    /// Whether a route answers 503 because of a configuration document that cannot be served.
     pub fn closes(&self, route: &Route) -> bool {
         self.closed_routes.contains(&route.id)
             || self.has_unplaced_route && !route.protection().keeps_strangers_out() && route.has_content()
@@ -60,8 +62,8 @@ impl HeldDocuments {
 }
 
 impl GatewayConfig {
-    /// Returns the content that a file of the node had when a kept document was last served with it. `place` is the location of the setting
-    /// that names the file.
+    /// Returns the content that a local file had when it was last served, for a configuration document that is kept in an older version.
+    /// `place` is the location of the setting that names the file.
     pub fn kept_file(&self, place: &SourceLocation, path: &Path) -> Option<io::Result<Vec<u8>>> {
         let document = place.document().filter(|document| self.held.is(document, HeldState::Kept))?;
         self.inputs.0.get(document)?.content(path).map(|content| Ok(content.to_vec()))

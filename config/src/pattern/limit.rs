@@ -1,4 +1,4 @@
-//! Parses inline limits of routes, and keys.
+//! Parses the limits that are written inline in a route, and the keys that limits count by.
 
 use super::{path, value_template::is_claim_name};
 use crate::{
@@ -13,7 +13,7 @@ use std::ops::Range;
 pub struct InlineLimit {
     pub(crate) rate: Rate,
     pub(crate) burst: Option<u64>,
-    /// Each key with its range in the text.
+    /// The parts of the rate limit key, each with its byte range in the parsed text.
     pub(crate) key: Vec<(KeyPart, Range<usize>)>,
 }
 

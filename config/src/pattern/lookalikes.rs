@@ -32,7 +32,7 @@ pub(crate) fn lookalikes(text: &str, is_replaced: impl Fn(&str) -> bool) -> Vec<
     LOOKALIKE.find_iter(text).filter(|found| !is_real(found.as_str())).map(|found| found.range()).collect()
 }
 
-/// The placeholder of shoal that has the meaning of a lookalike, as far as that is known.
+/// Returns the shoal placeholder that was probably meant by a mistyped one or one of another gateway, if it is known.
 pub(crate) fn meant_placeholder(lookalike: &str) -> Option<String> {
     let name = lookalike.trim_matches(|c: char| "${}()%[] .".contains(c));
     let lower = name.to_ascii_lowercase().replace('-', "_");

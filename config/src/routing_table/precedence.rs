@@ -19,7 +19,7 @@ pub struct RouteAlternative {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PrecedenceReason {
     Host,
-    /// Number of the path segment, from 1.
+    /// The chosen route is more specific at this path segment, counted from 1.
     Segment(usize),
     /// Only the chosen route names methods.
     Method,

@@ -16,7 +16,7 @@ pub(crate) struct SyntaxFault {
     pub(crate) at: Range<usize>,
     pub(crate) message: String,
     pub(crate) help: Option<String>,
-    /// For a duplicate: the first occurrence.
+    /// For a duplicate TOML key or table header: the byte range of its first occurrence.
     pub(crate) first_occurrence: Option<Range<usize>>,
     pub(crate) duplicate: bool,
 }
@@ -27,9 +27,9 @@ pub(crate) struct RecoveredToml {
     /// The file with every faulty statement replaced by spaces; valid TOML.
     pub(crate) text: String,
     pub(crate) faults: Vec<SyntaxFault>,
-    /// The sections, from header to header, that contain errors.
+    /// The TOML sections that contain syntax errors, each from its table header to the next.
     pub(crate) damaged: Vec<Range<usize>>,
-    /// Whether a header could not be read. Definitions may then seem to be missing.
+    /// Whether a TOML table header could not be parsed. Definitions may then seem to be missing.
     pub(crate) lost_header: bool,
 }
 
@@ -122,7 +122,7 @@ enum StatementKind {
     Key,
 }
 
-/// Returns what a line begins, judged without context. `None` if it continues the statement above.
+/// Returns the kind of TOML statement that a line begins, judged without context. `None` if it continues the statement above.
 fn kind(line: &str) -> Option<StatementKind> {
     let line = line.trim();
     let mut inside = line.trim_start_matches('[').trim_start().chars();
@@ -229,7 +229,7 @@ fn statement_length(text: &str) -> usize {
     text.lines().count()
 }
 
-/// Returns the lines of the section that contains a line, from its header to the next.
+/// Returns the lines of the TOML section that contains a line, from its table header to the next.
 fn section(text: &str, lines: &[Range<usize>], line: usize) -> Range<usize> {
     let header = |line: &usize| kind(&text[lines[*line].clone()]) == Some(StatementKind::Header);
     let start = (0..=line).rev().find(header).unwrap_or(0);
@@ -237,7 +237,7 @@ fn section(text: &str, lines: &[Range<usize>], line: usize) -> Range<usize> {
     start..end
 }
 
-/// Returns the first occurrence of a duplicate header, or of a duplicate key in the same section.
+/// Returns the first occurrence of a duplicate TOML table header, or of a duplicate key in the same section.
 fn first_occurrence(
     original: &str,
     text: &str,

@@ -8,9 +8,9 @@ use std::{
 
 /// A tree of path segments for each host.
 pub(crate) struct RouteIndex<'a> {
-    /// The root of each tree, as an index into `nodes`.
+    /// The root of each host pattern's path tree, as an index into `nodes`.
     hosts: HashMap<&'a HostPattern, usize>,
-    /// The roots of the patterns `NAME.*`.
+    /// The roots of the path trees of host patterns of the form `NAME.*`.
     leading: BTreeSet<usize>,
     nodes: Vec<IndexNode<'a>>,
 }

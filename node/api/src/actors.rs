@@ -1,4 +1,4 @@
-//! Requests and replies about actors and drills.
+//! Admin API requests and replies about actors (supervised background tasks) and drills (injected faults).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ pub struct ActorReport {
     pub id: String,
     /// What the actor is for: `supervisor`, `service`, `pool` and so on.
     pub kind: String,
-    /// Levels below the root.
+    /// The actor's depth below the root of the supervision tree.
     pub depth: usize,
     pub state: String,
     /// The time until its supervisor restarts the actor.
@@ -23,7 +23,7 @@ pub struct ActorReport {
     /// The kind of the actor's last message.
     pub last: Option<String>,
     pub mailbox: ActorMailbox,
-    /// The last failure that is remembered.
+    /// The actor's last recorded failure.
     pub failure: Option<ActorFailure>,
 }
 
@@ -31,7 +31,7 @@ pub struct ActorReport {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ActorWork {
-    /// The kind of message, or `start`, `deadline`, `stall` and so on.
+    /// What the actor is handling: the kind of message, or `start`, `deadline`, `stall` and so on.
     pub with: String,
     pub for_ms: u64,
 }
@@ -46,7 +46,7 @@ pub struct ActorMailbox {
     pub handled: u64,
     /// Messages that were refused because their queue was full.
     pub refused: u64,
-    /// Messages that were dropped to make room for newer ones.
+    /// Messages that were dropped from the actor's mailbox to make room for newer ones.
     pub dropped: u64,
     /// State updates in the actor's mailbox that were replaced by newer ones before they were handled.
     pub replaced: u64,
@@ -63,7 +63,7 @@ pub struct ActorFailure {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ActorExit {
-    /// The reason as one word, such as `panicked`.
+    /// Why the actor's run ended, as one word, such as `panicked`.
     pub how: String,
     pub failed: bool,
     /// The kind of message during which the actor has panicked.
@@ -148,7 +148,7 @@ pub struct DrillRequest {
     #[serde(rename = "do")]
     #[schemars(extend("enum" = ["kill", "stall", "release"]))]
     pub action: String,
-    /// How long a stall lasts. At most 10m. Default: 30s.
+    /// How long an injected stall of the actor lasts. At most 10m. Default: 30s.
     #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
     #[schemars(example = &"1s")]
     pub lasts: Option<String>,
@@ -162,7 +162,7 @@ pub struct DrillReport {
     pub action: String,
     /// The number of the actor's run that the drill (an injected fault) hits.
     pub incarnation: u64,
-    /// How long a stall lasts.
+    /// How long the injected stall of the actor lasts, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub for_ms: Option<u64>,
 }

@@ -15,7 +15,7 @@ pub struct ProviderReport {
     pub provider: String,
     /// The provider's type, as in the configuration.
     pub r#type: String,
-    /// `enforce` or `shadow`.
+    /// The authentication provider's mode: `enforce`, or `shadow` for a dry run.
     pub mode: String,
     pub place: ProviderPlace,
     /// The token issuer. Only for a provider that verifies tokens.
@@ -32,24 +32,24 @@ pub struct ProviderPlace {
     pub column: u32,
 }
 
-/// The issuer of tokens, and the keys that this node has of it.
+/// A JWT issuer, and the keys that this node has for verifying its tokens.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct IssuerReport {
     pub name: String,
-    /// Where the keys come from.
+    /// Where the keys that verify the issuer's tokens come from.
     pub keys_from: String,
     pub keys: Vec<VerifyingKeyReport>,
     pub unused_keys: Vec<UnusedIssuerKey>,
     pub fetched_s_ago: Option<u64>,
     pub next_fetch_in_s: Option<u64>,
-    /// The member that has fetched the keys for this node.
+    /// The cluster member that has fetched the token issuer's keys for this node.
     pub fetched_by: Option<Arc<str>>,
-    /// Why the last fetch failed.
+    /// Why the last fetch of the token issuer's keys failed.
     pub last_error: Option<String>,
 }
 
-/// A key of an issuer that verifies no token.
+/// A key of a JWT issuer that is not used to verify tokens, with the reason.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UnusedIssuerKey {
@@ -64,7 +64,7 @@ pub struct UnusedIssuerKey {
 pub struct LogoutOrder {
     /// The user's `sub`, `oid`, `email` or `preferred_username`, or the client's name.
     pub user: String,
-    /// Only the sessions of this provider.
+    /// Ends only the login sessions of this authentication provider.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub provider: Option<String>,
 }
@@ -73,7 +73,7 @@ pub struct LogoutOrder {
 #[serde(default)]
 pub struct EndedSessions {
     pub user: String,
-    /// The providers at which the user's sessions have ended.
+    /// The authentication providers at which the user's login sessions have ended.
     pub providers: Vec<String>,
     /// The members that have stored the logout; only with `wait`. A member that is missing still accepts the sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -88,7 +88,7 @@ pub struct NewToken {
     pub name: String,
     #[schemars(length(min = 1), extend("items" = admin_role_schema()))]
     pub roles: Vec<String>,
-    /// Confines `config-admin` to these documents.
+    /// Restricts the token's `config-admin` role to these configuration documents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>", length(min = 1), example = ["orders*"])]
     pub documents: Option<Vec<String>>,
@@ -128,17 +128,17 @@ pub struct AuditLogPage {
 pub struct AuditLogEntry {
     pub when: String,
     pub node: Arc<str>,
-    /// The entry's sequence number on its node.
+    /// The audit log entry's sequence number on its node.
     pub number: u64,
     /// The operator who made the request.
     pub who: Arc<str>,
     /// The operator's address.
     pub from: Option<String>,
-    /// The method and the path.
+    /// The method and path of the audited admin API request.
     pub what: String,
-    /// The path of what was created.
+    /// The admin API path of the resource that the audited request created.
     pub made: Option<String>,
-    /// An object with `from` and `to` for each value that was changed. Other values describe the command.
+    /// An object with `from` and `to` for each value that the audited command changed. Other values describe the command.
     pub changed: Option<Map<String, Value>>,
     /// The status of the response.
     pub status: u16,

@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct BanReport {
-    /// An address, a network or the name of a client.
+    /// The banned IP address, network or client name.
     pub subject: String,
-    /// `address` or `client`.
+    /// What is banned: `address` or `client`.
     pub kind: String,
     /// The name of the rule that banned the caller, or `operator`.
     pub by: String,
-    /// `enforce` or `shadow`.
+    /// The ban's mode: `enforce`, or `shadow` if it refuses no requests.
     pub mode: String,
     pub reason: Option<String>,
     pub until: String,

@@ -45,11 +45,11 @@ pub struct CacheState {
     pub body_max: u64,
     /// Where the node looks after a local cache miss, before it asks the service: `peers`, `redis` or `none`.
     pub region: String,
-    /// The number of peers that the node shares responses with. Null unless `region` is `peers`.
+    /// The number of peers that the node shares cached responses with. Null unless `region` is `peers`.
     pub peers: Option<usize>,
     /// Whether the cache is connected to Redis. Null unless `region` is `redis`.
     pub redis_connected: Option<bool>,
-    /// The share of other responses, 0 to 1, that the purges of the last minute also remove.
+    /// The share of unrelated cached responses, 0 to 1, that the purges of the last minute also remove through collisions.
     pub purge_collisions: f64,
 }
 
@@ -58,17 +58,17 @@ pub struct CacheState {
 #[serde(default)]
 pub struct RouteCacheReport {
     pub route: String,
-    /// Which callers share a response, as `per` of the route's `cache` says.
+    /// Which callers share a cached response, as `per` of the route's `cache` says.
     pub per: String,
     pub responses: u64,
     pub bytes: u64,
-    /// Requests since the start, by result.
+    /// The number of the route's requests since startup, by cache result.
     pub requests: BTreeMap<String, u64>,
-    /// Responses that were not stored since the start, by reason.
+    /// The number of responses that were not cached since startup, by reason.
     pub not_stored: BTreeMap<String, u64>,
 }
 
-/// The responses to purge.
+/// Selects the cached responses to purge.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Purge")]
@@ -87,8 +87,8 @@ pub struct PurgeOrder {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct PurgeReport {
-    /// The members that have purged.
+    /// The cluster members that have confirmed the cache purge.
     pub confirmed: Vec<Arc<str>>,
-    /// The members that did not confirm. They purge once they are reachable again.
+    /// The cluster members that did not confirm the cache purge. They purge once they are reachable again.
     pub unconfirmed: Vec<SilentMember>,
 }

@@ -29,10 +29,10 @@ pub struct CertificateReport {
 pub struct AcmeOrderReport {
     /// The node that has ordered the present certificate.
     pub ordered_by: Option<Arc<str>>,
-    /// The node whose attempt is under way.
+    /// The node that is currently ordering the certificate by ACME.
     pub ordering: Option<Arc<str>>,
     pub next_attempt: String,
-    /// Attempts in a row that have failed.
+    /// The number of consecutive failed attempts to order the certificate by ACME.
     pub failures: u32,
     pub last_error: Option<String>,
 }

@@ -28,7 +28,7 @@ pub struct ClientReport {
     pub attributes: Option<BTreeMap<Arc<str>, Arc<str>>>,
     /// The keys with which the client signs its requests for tokens.
     pub public_keys: Vec<VerifyingKeyReport>,
-    /// Scopes that tokens for these keys may have.
+    /// The scopes allowed in access tokens that the client obtains by authenticating with its public keys.
     pub public_key_scopes: Vec<Arc<str>>,
     /// When the client was revoked.
     pub revoked: Option<String>,
@@ -44,7 +44,7 @@ pub struct VerifyingKeyReport {
     pub r#type: String,
 }
 
-/// The last change of a record.
+/// When, by whom and on which node a replicated record, such as a client or an API key, was last changed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LastRecordChange {
@@ -69,10 +69,10 @@ pub struct ChangedClient {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RecordChangeNotes {
-    /// What may not work as intended, such as a plan that no limit is for.
+    /// What may not work as intended after a change to a client or API key, such as a plan to which no limit applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
-    /// The members that have stored the change. Only with `wait`.
+    /// The cluster members that have stored the change to the client or API key. Only if the request has `wait`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_by: Option<RecordHolders>,
 }
@@ -83,11 +83,11 @@ pub struct RecordChangeNotes {
 pub struct RecordHolders {
     /// How many nodes have stored the change, including this one.
     pub nodes: usize,
-    /// How many nodes should store the change.
+    /// How many nodes should store the change to a client, API key or other replicated record.
     pub of: usize,
-    /// The members that have not confirmed the change.
+    /// The cluster members that have not confirmed storing the change to a replicated record.
     pub missing: Vec<String>,
-    /// Since when each missing member is gone; null for one that is alive and did not confirm in time.
+    /// Since when each cluster member in `missing` has been unreachable; null for one that is alive and did not confirm in time.
     pub missing_since: BTreeMap<String, Option<String>>,
     pub took_ms: u64,
 }
@@ -135,7 +135,7 @@ pub struct ClientChange {
 pub struct NewPublicKeys {
     /// A public key or a certificate in PEM, or a key set.
     pub public_keys: String,
-    /// Scopes that tokens for these keys may have; those of the previous keys if not set.
+    /// The scopes allowed in access tokens that the client obtains with these public keys; those of the previous keys if not set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<String>>,
 }
@@ -144,9 +144,9 @@ pub struct NewPublicKeys {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LimitsOfClient {
-    /// A limit by API key has an item for each valid key.
+    /// The limits that apply to the client. A limit that counts by API key has an item for each valid key.
     pub items: Vec<LimitOfClient>,
-    /// Whether items were left out.
+    /// Whether the list of the client's limits is truncated.
     pub more: bool,
 }
 
@@ -154,34 +154,34 @@ pub struct LimitsOfClient {
 #[serde(default)]
 pub struct LimitOfClient {
     pub limit: String,
-    /// The rate, the quota or the number of requests at once.
+    /// What the limit allows: a rate, a quota or a number of concurrent requests.
     pub allows: String,
     pub plan: Option<Arc<str>>,
-    /// `enforce` or `shadow`.
+    /// The limit's mode: `enforce`, or `shadow` if it counts requests but refuses none.
     pub mode: String,
-    /// The parts of the limit's key.
+    /// What the limit counts by, such as the client: the parts of its rate limit key.
     pub counts_by: Vec<String>,
     /// The values of the limit's key; null if the limit also counts by something other than the client and its API key.
     pub key: Option<Vec<String>>,
 }
 
-/// A change that was overwritten by a concurrent one of another node.
+/// A change to a client or API key that was overwritten by a concurrent one on another node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RecordConflict {
     pub about: ConflictSubject,
-    /// The values that the change has set, as they are stored.
+    /// The values that the overwritten change had set on the client or API key, as they are stored.
     pub lost: Value,
     /// The operator who made the overwritten change.
     pub by: Arc<str>,
     /// The node on which the overwritten change was made.
     pub at: Arc<str>,
     pub when: String,
-    /// The current values of the record.
+    /// The current values of the client or API key that was changed concurrently.
     pub won: Value,
 }
 
-/// Either the id of an API key or the name of a client.
+/// What two concurrent changes conflict over: either the id of an API key or the name of a client.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ConflictSubject {

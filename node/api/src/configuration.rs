@@ -105,11 +105,11 @@ pub struct ReloadOptions {
 #[serde(default)]
 pub struct ReloadReport {
     pub revision: String,
-    /// A summary such as `routes +1`, or `nothing`.
+    /// A summary of what the configuration reload changed, such as `routes +1`, or `nothing`.
     pub changed: String,
-    /// Changes that take effect at the next start.
+    /// Configuration changes that take effect only when the node next starts.
     pub later: Vec<String>,
-    /// A part that stays as it was, and why.
+    /// The settings that the reload could not apply and that keep their old value, with the reason.
     pub kept: Option<String>,
     pub warning: Option<String>,
 }

@@ -16,12 +16,12 @@ pub struct ConsoleCodeRequest {
     pub valid_for_s: Option<u64>,
 }
 
-/// A code with which a browser can begin one session.
+/// A one-time code with which a browser can log in to the web console.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ConsoleCode {
     pub code: String,
-    /// What the browser opens at the admin listener.
+    /// The path on the admin listener that the browser opens to log in to the web console.
     pub path: String,
     pub valid_for_s: u64,
 }
@@ -31,20 +31,20 @@ pub struct RedeemedCode {
     pub code: String,
 }
 
-/// An empty object. The session is in the header `Set-Cookie`.
+/// The empty reply to a web console login or logout. The session is in the `Set-Cookie` header.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ConsoleSessionChange {}
 
-/// The operator and the node of a session.
+/// The operator and the node of a web console session.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ConsoleSession {
     pub operator: String,
-    /// The operator's roles, and all that these cover.
+    /// The operator's admin roles, and all roles that these imply.
     pub may: Vec<String>,
-    /// The documents to which `config-admin` is confined; null for all.
+    /// The configuration documents to which the operator's `config-admin` role is restricted; null for all.
     pub documents: Option<Vec<String>>,
-    /// Whether the node allows drills.
+    /// Whether the node allows drills (fault injection by operators).
     pub drills: bool,
     /// Where the node has its configuration from: `cluster` or `file`.
     pub source: String,
@@ -65,17 +65,17 @@ pub struct DemoRequest {
     pub command: String,
 }
 
-/// What is broken in the demo at the moment.
+/// The faults that `shoal demo` currently simulates, and their effects.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct DemoState {
-    /// Whether the regions reach each other.
+    /// Whether the regions of `shoal demo` can reach each other.
     pub connected: bool,
     pub flooded: bool,
-    /// Requests of floods that the limit has admitted, by region.
+    /// The number of requests from the traffic floods of `shoal demo` that the rate limit has admitted, by region.
     pub admitted: BTreeMap<String, u64>,
     pub spiked: bool,
-    /// Responses to spikes, by route.
+    /// The numbers of served and refused requests from the traffic spikes of `shoal demo`, by route.
     pub shop: BTreeMap<String, DemoSpikeCounts>,
 }
 

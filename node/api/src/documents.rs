@@ -1,4 +1,4 @@
-//! Requests and replies about documents and their changes.
+//! Admin API requests and replies about configuration documents (the configuration files stored in the cluster) and their changes.
 
 mod changes;
 mod impact;
@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, sync::Arc};
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Document")]
 pub struct DocumentFiles {
-    /// The file that includes the others.
+    /// The main file of the configuration document, which includes the others.
     #[schemars(example = &"orders.toml")]
     pub main: Arc<str>,
     /// The document's files, by relative path.
@@ -31,7 +31,7 @@ pub struct DocumentFiles {
 pub struct Folder {
     /// The documents to apply, by name.
     pub documents: BTreeMap<Arc<str>, DocumentFiles>,
-    /// Documents that the change removes, if they exist.
+    /// The configuration documents that the change removes, if they exist.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remove: Vec<Arc<str>>,
     /// Preconditions by document name: the revision that the document has to be at, or `none` if it must not exist. Not checked for a
@@ -74,19 +74,19 @@ impl DocumentFiles {
     }
 }
 
-/// One revision of a document. Of a revision that the node has yet to fetch, it knows only `document`, `revision` and `at`.
+/// One revision of a configuration document. Of a revision that the node has yet to fetch, it knows only `document`, `revision` and `at`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RevisionSummary {
     pub document: Arc<str>,
-    /// A prefix of the revision's hash.
+    /// A prefix of the hash that identifies this revision of the configuration document.
     pub revision: String,
-    /// The node that has taken the change.
+    /// The node at which the configuration change was submitted.
     pub at: Arc<str>,
-    /// The revision that this one has replaced; null for the first one.
+    /// The revision of the configuration document that this one has replaced; null for the first one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parent: Option<Option<String>>,
-    /// Whether the revision removes the document.
+    /// Whether the revision removes the configuration document.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removed: Option<bool>,
     /// When the revision was made, in RFC 3339 format.
@@ -97,47 +97,49 @@ pub struct RevisionSummary {
     pub by: Option<Arc<str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// An id that all revisions of one change of several documents share. Absent for other revisions.
+    /// An id shared by the revisions of all configuration documents that were changed together. Absent for a change of a single document.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub change: Option<String>,
 }
 
-/// A document with the revision that is served.
+/// A configuration document with the revision that is served.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ListedDocument {
     #[serde(flatten)]
     pub summary: RevisionSummary,
-    /// The number of the document's changes that are not served.
+    /// The number of changes to the configuration document that are not served because they conflict with a concurrent change.
     pub conflicts: usize,
-    /// The number of the document's routes. Null at a node that serves its own files, as are `services` and `limits`.
+    /// The number of routes in the configuration document. Null at a node that serves its local configuration files, as are `services` and
+    /// `limits`.
     pub routes: Option<usize>,
     pub services: Option<usize>,
     pub limits: Option<usize>,
-    /// Whether a change of the document is under way at this node.
+    /// Whether a change of the configuration document is under way at this node.
     pub changing: bool,
 }
 
-/// A revision in the history.
+/// A revision in the history of a configuration document.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ListedRevision {
     #[serde(flatten)]
     pub summary: RevisionSummary,
-    /// `served`, `replaced`, or after a conflict `set_aside` or `lost`.
+    /// The state of the configuration revision: `served`, `replaced`, or after a conflict with a concurrent change `set_aside` or `lost`.
     pub state: String,
 }
 
-/// A revision with its files. One that removes its document has none.
+/// A revision of a configuration document, with its files. One that removes its document has none.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RevisionWithFiles {
     #[serde(flatten)]
     pub summary: RevisionSummary,
-    /// The number of the document's changes that are not served. Absent on the page of a revision.
+    /// The number of changes to the configuration document that are not served because of a conflict. Absent if a specific revision is
+    /// requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<usize>,
-    /// The file that includes the others.
+    /// The main file of the configuration document, which includes the others.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub main: Option<Arc<str>>,
     /// The document's files, by relative path.
@@ -160,29 +162,30 @@ pub struct RollbackTarget {
     pub revision: Option<String>,
 }
 
-/// The changes that are not served, and what each member serves.
+/// The configuration changes that are not served because of conflicts, and the configuration that each cluster member serves.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ConfigConflicts {
     pub items: Vec<DocumentConflict>,
     pub members: Vec<MemberDocuments>,
-    /// Members whose release has no documents.
+    /// The cluster members whose shoal release is too old to support configuration documents.
     pub older: Vec<Arc<str>>,
     pub silent: Vec<SilentMember>,
 }
 
-/// A change that is stored and not served, because another one was made at the same time.
+/// A configuration change that is stored and not served, because another one was made at the same time.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct DocumentConflict {
     #[serde(flatten)]
     pub summary: RevisionSummary,
-    /// Why the change is not served: `set_aside` if it does not fit a concurrent change, `lost` if that changed the same document.
+    /// Why the configuration change is not served: `set_aside` if it is incompatible with a concurrent change, `lost` if that changed the
+    /// same document.
     pub state: String,
     pub why: String,
-    /// The command that applies the change again.
+    /// The command that reapplies the configuration change that a conflict keeps from being served.
     pub restore: String,
-    /// The command that ends the conflict and keeps what is served.
+    /// The command that dismisses the conflicting configuration change and keeps what is served.
     pub dismiss: String,
 }
 
@@ -195,26 +198,27 @@ pub struct MemberDocuments {
     pub source: String,
     /// The revision of the member's whole configuration.
     pub revision: String,
-    /// Why the member keeps its previous configuration as a whole, or else the first of `held`.
+    /// Why the cluster member keeps its whole previous configuration, or else why it cannot serve the first document in `held`.
     pub hold: Option<String>,
-    /// Single documents that the member does not serve as they are. Empty while it keeps its whole configuration.
+    /// The configuration documents that the cluster member does not serve in their current version. Empty while it keeps its whole previous
+    /// configuration.
     pub held: Vec<HeldDocumentReport>,
-    /// Whether the member is to serve the documents and has no configuration, not even an earlier one.
+    /// Whether the member should serve the cluster's configuration documents but has no configuration, not even an earlier one.
     pub serves_nothing: bool,
-    /// Why the member cannot store documents.
+    /// Why the cluster member cannot store configuration documents on its disk.
     pub disk: Option<String>,
-    /// The draft configurations on trial at the member.
+    /// The proposed configurations that the cluster member is serving as a canary trial.
     pub trials: Vec<String>,
-    /// The number of changes that the member has yet to fetch.
+    /// The number of configuration changes that the cluster member has yet to fetch.
     pub fetching: usize,
 }
 
-/// A document that a member cannot serve as it is.
+/// A configuration document that a cluster member cannot serve in its current version.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct HeldDocumentReport {
     pub document: Arc<str>,
-    /// Whether the member answers 503 for the document. Otherwise it keeps its last version.
+    /// Whether the cluster member answers 503 on the configuration document's routes. Otherwise it keeps the version that it last served.
     pub closed: bool,
     pub why: String,
 }
@@ -223,16 +227,16 @@ pub struct HeldDocumentReport {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ServedConfigPart {
-    /// The document that defines the part. Null for a part of the node's files.
+    /// The configuration document that defines the route, service or limit. Null if the node's local files define it.
     pub document: Option<String>,
-    /// The part's table as it is written. Null for a part of the node's files, whose text may have secrets.
+    /// The table of the route, service or limit as it is written. Null if it is from the node's local files, whose text may have secrets.
     #[schemars(with = "Option<Map<String, Value>>")]
     pub spec: Option<Value>,
     #[serde(flatten)]
     pub description: Map<String, Value>,
 }
 
-/// The keys of the part's table in a configuration file. A GET has them as `spec`.
+/// The settings of a route, service or limit, with the same keys as in a configuration file. A GET returns them as `spec`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Spec")]
 pub struct PartSpec(pub Map<String, Value>);

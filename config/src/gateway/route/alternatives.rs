@@ -1,4 +1,4 @@
-//! The other ways that a route has for a request: operations that its body names, and services for failover.
+//! A route's alternatives for handling a request: operations that the request body selects, and failover services.
 
 use crate::{ForwardAction, RequestRewrite, Route, RouteAction, RouteId, RouteRules, ServiceConfig};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ pub const OTHER_OPERATIONS: &str = "*";
 #[derive(Clone, Debug)]
 pub struct Fallback {
     pub service: Arc<ServiceConfig>,
-    /// Changes to the request for this fallback, applied after those of the route.
+    /// Changes to the request when it goes to this failover service, applied after those of the route.
     pub request: RequestRewrite,
     pub after_timeout: bool,
 }

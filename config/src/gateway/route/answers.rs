@@ -11,7 +11,7 @@ pub struct FileFolder {
     pub folder: PathBuf,
     /// The name of the index file that is served for a directory.
     pub index: Option<Arc<str>>,
-    /// The file that answers for paths without one, relative to `folder`.
+    /// The static file that is served when the requested file does not exist, relative to `folder`.
     pub fallback: Option<Arc<str>>,
     /// Whether every request for a missing file gets `fallback`, and not only those for pages. This and the following fields are serialized
     /// only if set, so that nodes of earlier versions compute the same revision.
@@ -39,7 +39,7 @@ pub struct CookieFlags {
     pub http_only: bool,
     /// The `SameSite` attribute as it is written in a cookie, such as `Lax`.
     pub same_site: Option<&'static str>,
-    /// Names of the cookies that stay as they are.
+    /// Names of the response cookies that do not get the configured cookie attributes.
     pub except: Vec<Arc<str>>,
 }
 
@@ -67,13 +67,13 @@ pub struct ErrorPage {
 }
 
 impl ErrorPages {
-    /// The most specific page for an error of shoal.
+    /// Returns the most specific custom error page for an error that shoal itself generates.
     pub fn for_own(&self, status: u16, code: &str) -> Option<&ErrorPage> {
         let by_code = self.0.iter().find(|(selector, _)| matches!(selector, ErrorSelector::Code(own) if **own == *code));
         by_code.map(|(_, page)| page).or_else(|| self.for_status(status).next())
     }
 
-    /// The most specific of the pages that replace an endpoint's body.
+    /// Returns the most specific custom error page that replaces the body of an endpoint's response with this status.
     pub fn for_endpoint(&self, status: u16) -> Option<&ErrorPage> {
         self.for_status(status).find(|page| page.is_for_endpoints)
     }
@@ -83,7 +83,7 @@ impl ErrorPages {
         [ErrorSelector::Status(status), ErrorSelector::Class(status / 100)].into_iter().filter_map(find)
     }
 
-    /// The pages with their keys, as written.
+    /// Returns the custom error pages, each with its key in the configuration: an error code, a status, or a class such as `5xx`.
     pub fn iter(&self) -> impl Iterator<Item = (String, &ErrorPage)> {
         self.0.iter().map(|(selector, page)| match selector {
             ErrorSelector::Code(code) => (code.to_string(), page),

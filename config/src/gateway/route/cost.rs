@@ -5,8 +5,9 @@ use http::HeaderName;
 use serde_json::{Value, json};
 use std::fmt;
 
-/// The maximum number of JSON paths from which a request's cost is read. The next constant limits a field name in them, in bytes.
+/// The maximum number of JSON paths in a response from which a request's rate limit cost is read.
 pub const COST_PATHS_MAX: usize = 32;
+/// The maximum length in bytes of a field name in a JSON path from which a request's rate limit cost is read.
 pub const COST_PATH_NAME_MAX: usize = 128;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,7 +18,7 @@ pub struct ReportedCost {
     /// The minimum cost, taken when the request is admitted and never refunded. At least 1.
     pub min: u64,
     pub max: u64,
-    /// The cost of a response that reports none.
+    /// The cost charged to rate limits and quotas if the response reports none.
     pub missing: Option<u64>,
 }
 
@@ -44,14 +45,14 @@ pub struct CostFields {
 pub enum ModelSign {
     /// The total number of tokens.
     Total,
-    /// The tokens of one step of the request. The steps of an event are added up.
+    /// The LLM token count of one step of the request. The steps within one event of the response are added up.
     Step,
-    /// The tokens of one result of a batch. All results of the response are added up.
+    /// The LLM token count of one result in a batch response. The counts of all results are added up.
     BatchResult,
     /// The text that the model has generated. It stands in for a token count that never arrives.
     Text,
     Id,
-    /// A field that is `true` or `"batch"` if the model generates the response in a background job.
+    /// A field that is `true` or `"batch"` if the language model generates the response in a background job.
     Background,
     Status,
 }

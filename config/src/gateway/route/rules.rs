@@ -60,12 +60,12 @@ pub enum RouteRefusal {
 pub struct SplitShare {
     /// Whether the backend for this share of a traffic split is invalid. The placeholder service that stands in for it gets no request.
     pub is_refused: bool,
-    /// Edits of request headers for this share, applied after those of the route.
+    /// Edits of request headers for this service of a traffic split, applied after those of the route.
     pub request: HeaderEdits,
 }
 
 impl RouteRules {
-    /// Returns the rules in an `Arc`, or `None` if all have their default.
+    /// Returns these rarely used route settings in an `Arc`, or `None` if all have their default.
     pub(crate) fn unless_empty(self) -> Option<Arc<Self>> {
         (self != Self::default()).then(|| Arc::new(self))
     }

@@ -9,13 +9,13 @@ const LENGTH_MAX: usize = 2_000;
 pub(crate) struct PathExpression {
     /// The paths that the expression matches. Group 1 becomes the capture `g1`, and so on.
     pub(crate) paths: Paths,
-    /// The capture for each group of the original expression, by the group's number or name.
+    /// The name of the path capture for each group of the original regular expression, by the group's number or name.
     pub(crate) captures: BTreeMap<String, String>,
-    /// Whether `paths` matches exactly the paths that the original does. If not, it matches at least those.
+    /// Whether `paths` matches exactly the paths that the original regular expression does. If not, it matches at least those.
     pub(crate) is_exact: bool,
 }
 
-/// What may follow the part of a path that an expression matches.
+/// The regular expression suffix that matches whatever follows the matched part of a path.
 const ANY_END: &str = ".*";
 
 /// Translates a regular expression of nginx, which searches the decoded path.
@@ -40,9 +40,11 @@ pub(super) fn listed_paths(pattern: &str) -> Option<Vec<Paths>> {
     texts.iter().map(paths).collect()
 }
 
-/// Marker characters that stand for `^`, `$` and `.*` in the strings that an expression lists.
+/// The marker for `^` when a regular expression is expanded into a list of strings.
 const BEGIN: char = '\u{1}';
+/// The marker for `$` when a regular expression is expanded into a list of strings.
 const END: char = '\u{2}';
+/// The marker for `.*` when a regular expression is expanded into a list of strings.
 const ANY: char = '\u{3}';
 
 const LISTED_MAX: usize = 32;
@@ -123,12 +125,13 @@ struct Reader<'a> {
     rest: &'a str,
     is_decoded: bool,
     text: String,
-    /// The literal prefix of the expression, and whether that prefix has ended.
+    /// The literal prefix of the regular expression.
     start: String,
+    /// Whether the parser is past the literal prefix of the regular expression.
     start_has_ended: bool,
     groups: usize,
     captures: BTreeMap<String, String>,
-    /// For each open group that looks ahead or behind: where it begins in `text`.
+    /// For each open group of the regular expression: its offset in `text`, if it is a lookahead or lookbehind.
     open: Vec<Option<usize>>,
     /// Whether the expression has a `|` outside all groups.
     has_alternatives: bool,
@@ -137,7 +140,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Reads and translates the rest of the expression. Returns `None` if it is invalid.
+    /// Reads and translates the rest of the PCRE regular expression. Returns `None` if it is invalid.
     fn read(&mut self) -> Option<()> {
         while let Some(next) = self.next() {
             self.ends_with_anchor = next == '$';

@@ -76,8 +76,9 @@ struct Converter<'a> {
     entities: &'a Entities,
     ledger: Ledger,
     output: Output,
-    /// Whether any converted route requires API keys, and (next field) whether a quota or a login needs stored state.
+    /// Whether any converted route requires API keys.
     needs_keys: bool,
+    /// Whether a converted quota or login needs stored state.
     needs_state: bool,
     /// A cache of the definitions generated for all Kong consumers, by the settings they were made from: the names of the providers or
     /// limits, and the reasons why routes that use them answer 503.
@@ -88,8 +89,8 @@ struct Converter<'a> {
 const NAMED_MAX: usize = 8;
 
 impl Converter<'_> {
-    /// Generates providers or limits by calling `make`, only once for each `identity`, and returns their names. Their comments go to the
-    /// top of the output.
+    /// Generates authentication providers or limits by calling `make`, only once for each `identity`, and returns their names. Their
+    /// comments go to the top of the converted configuration.
     fn shared(&mut self, identity: String, make: impl FnOnce(&mut Self) -> Vec<String>) -> Vec<String> {
         if !self.known.contains_key(&identity) {
             let (comments, reasons) = (self.ledger.take_comments(), self.ledger.take_reasons());

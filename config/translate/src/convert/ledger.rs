@@ -61,7 +61,7 @@ pub(super) struct Ledger {
     /// The names of the directives, plugins and fields given with `--ignore`.
     ignore: Vec<String>,
     classes: BTreeMap<Origin, Class>,
-    /// The notes recorded so far, so that each is listed once.
+    /// The conversion notes recorded so far, so that each is listed once.
     said: BTreeSet<String>,
     pub(super) notes: Vec<String>,
     /// The comments to write with the next TOML table of the converted configuration.
@@ -121,7 +121,7 @@ impl Ledger {
         self.reasons.push(reason);
     }
 
-    /// The value of a header or parameter, or a variable in its place if it may be a secret.
+    /// Returns the converted value of a header or parameter, or an environment variable in its place if it may be a secret.
     pub(super) fn value(&mut self, origin: &Origin, name: &str, value: &str) -> Value {
         if self.keeps_secrets || !may_be_secret(name, value) {
             return text(value);

@@ -127,7 +127,7 @@ struct Converter<'a> {
     locations: Vec<Rc<Location<'a>>>,
     /// The named locations (`@name`) of the server being converted.
     named: BTreeMap<&'a str, Rc<Location<'a>>>,
-    /// The name chosen for the services of each address that has no descriptive name.
+    /// The name chosen for the generated services of each `proxy_pass` address that has no descriptive name.
     service_names: BTreeMap<String, String>,
     /// Whether the input is snippets of Ingresses. Their routes get only what a snippet says, without the defaults of nginx.
     is_for_ingress: bool,

@@ -228,7 +228,7 @@ impl Conversion<'_> {
     }
 }
 
-/// The alternatives of a `security`, each with the schemes that it needs and their scopes.
+/// Returns the alternatives of an OpenAPI `security` list, each with the schemes that it needs and their scopes.
 fn alternatives(security: &Value) -> Vec<Vec<(&str, Vec<&str>)>> {
     fn needs(alternative: &Value) -> Vec<(&str, Vec<&str>)> {
         let schemes = alternative.as_object().into_iter().flatten();

@@ -13,7 +13,7 @@ use config::{ColdCollect as _, ColdSort as _};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of rules that are ordered together. Each rule is compared with all others.
+/// The maximum number of converted routing rules that are ordered together. Each rule is compared with all others.
 pub(super) const RULES_MAX: usize = 10_000;
 
 /// The maximum number of entries in a route's `match`.
@@ -24,13 +24,14 @@ const PLACES_MAX: usize = 200_000;
 #[derive(Clone)]
 pub(super) struct Rule {
     pub(super) id: String,
-    /// The hosts that the rule matches. Empty means all, and so does an empty list of methods.
+    /// The hosts that the routing rule matches. Empty means all.
     pub(super) hosts: Vec<String>,
+    /// The methods that the routing rule matches. Empty means all.
     pub(super) methods: Vec<String>,
     pub(super) paths: Paths,
     /// The position of the rule in the original configuration.
     pub(super) position: usize,
-    /// The rule's route, without `id`, `match`, `path_regex` and `priority`.
+    /// The TOML table of the route generated for this routing rule, without `id`, `match`, `path_regex` and `priority`.
     pub(super) table: Table,
 }
 
@@ -43,7 +44,7 @@ impl Rule {
 
 const CONDITIONS: [&str; 2] = ["headers", "query"];
 
-/// The values of `headers` and `query`.
+/// A route's match conditions on headers and on query parameters: the values of its `headers` and `query` keys.
 type Conditions = [Map<String, Value>; 2];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,14 +114,15 @@ impl<'a> Place<'a> {
 struct Placed<'a> {
     rule: &'a Rule,
     places: BTreeSet<Place<'a>>,
-    /// The rule's conditions on headers and query. A copy of the rule also has those of a later rule that would otherwise win by having
-    /// more.
+    /// The converted routing rule's conditions on headers and query. A copy of the rule also has those of a later rule that would otherwise
+    /// win by having more conditions.
     conditions: Conditions,
     has_regex: bool,
-    /// Whether `match` can capture `rest`.
+    /// Whether the generated route's `match` can capture the path after its prefix as `rest`.
     can_capture: bool,
     priority: usize,
-    /// Whether this rule takes requests from an earlier rule, because it has more conditions.
+    /// Whether this converted routing rule wrongly takes requests from an earlier one, because shoal prefers the route with more
+    /// conditions.
     wins_wrongly: bool,
 }
 
@@ -212,8 +214,8 @@ fn place<'a>(rule: &'a Rule, is_taken: impl Fn(&str) -> bool, taken_methods: &[&
     Placed { rule, places, conditions, has_regex, can_capture, priority: 0, wins_wrongly: false }
 }
 
-/// Returns the sets of header and query conditions for which a rule needs a route: its own, and its own combined with those of each later
-/// rule that has more conditions and would otherwise win.
+/// Returns the sets of header and query conditions for which a converted routing rule needs a route: its own, and its own combined with
+/// those of each later rule that has more conditions and would otherwise win.
 fn copies(placed: &Placed<'_>, tied: &[usize], later: &mut [Placed<'_>]) -> Vec<Conditions> {
     let mut all = vec![placed.conditions.clone()];
     for at in tied {
@@ -241,7 +243,8 @@ impl Placed<'_> {
         self.places.iter().any(|own| places.iter().any(|other| own.ties_with(other)))
     }
 
-    /// Gives this rule the `path_regex` and priority that it needs to win against the later rules that share one of its `match` entries.
+    /// Gives this converted routing rule the `path_regex` and priority that it needs to win against the later rules that share one of its
+    /// `match` entries.
     fn ranked<'o>(mut self, tied: impl Iterator<Item = &'o Placed<'o>>) -> Self {
         let mut tied: Vec<_> = tied.filter(|other| counts(&other.conditions) == counts(&self.conditions)).collect();
         self.has_regex |= tied.iter().any(|other| other.has_regex && self.rule.paths.may_overlap(&other.rule.paths));
@@ -250,8 +253,8 @@ impl Placed<'_> {
         self
     }
 
-    /// Returns the route's `path_regex`, without the names of unused groups. Returns `None` if the route needs `rest` and the expression
-    /// hides where that begins.
+    /// Returns the generated route's `path_regex`, without the names of unused groups. Returns `None` if the route needs the capture `rest`
+    /// (the path after its prefix) and the expression hides where that begins.
     fn path_regex(&self) -> Option<String> {
         let Rule { paths, table, .. } = self.rule;
         let needs_rest = uses(&table.keys, "rest") && !self.can_capture;
@@ -307,7 +310,8 @@ fn uses(keys: &Keys, capture: &str) -> bool {
     keys.iter().any(|(_, value)| value.to_string().contains(&placeholder))
 }
 
-/// Turns placed rules into route tables. Rules of one origin that differ only in their matches become one route.
+/// Turns routing rules whose `match` entries are chosen into TOML route tables. Rules of one origin that differ only in their matches
+/// become one route.
 fn tables(placed: &[Placed<'_>], hosts: &[String]) -> Vec<Table> {
     let mut merged: Vec<(&str, Vec<Value>, Table)> = Vec::new();
     let mut indices: BTreeMap<(&str, String), usize> = BTreeMap::new();

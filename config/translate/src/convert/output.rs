@@ -1,4 +1,5 @@
-//! Puts the tables together: gives them names, closes the routes that `check` would refuse, and moves what all share into `[defaults]`.
+//! Assembles the TOML tables of a converted configuration: names them, makes the routes that `shoal check` would refuse answer 503, and
+//! moves what all routes share into `[defaults]`.
 
 use super::{
     Conversion, ConvertError,
@@ -21,24 +22,24 @@ const LEGEND: &str = "Read the lines that begin with `differs`, `lost` or `ignor
 pub(super) struct Output {
     /// The comments at the top of the output file.
     pub(super) head: Vec<String>,
-    /// All tables of the output except the routes.
+    /// All TOML tables of the converted configuration except the routes.
     tables: Vec<Table>,
     routes: Vec<Table>,
-    /// How often each name has been requested, by kind of table and name.
+    /// How often each name has been requested for a generated TOML table, by kind of table and name. Used to make names unique.
     names: BTreeMap<(&'static str, String), usize>,
-    /// The name given to each defined table, by its kind, requested name and keys.
+    /// The name given to each generated TOML table, by its kind, requested name and keys.
     defined: BTreeMap<(&'static str, String, String), String>,
 }
 
 impl Output {
-    /// Adds a table such as `[node]`, unless it is empty.
+    /// Adds a table such as `[node]` to the converted configuration, unless it is empty.
     pub(super) fn add(&mut self, name: &str, keys: Keys) {
         if !keys.is_empty() {
             self.tables.push(Table { header: format!("[{name}]"), keys, ..Table::default() });
         }
     }
 
-    /// Adds `[KIND.NAME]`, unless there is one with these keys already, and returns its name.
+    /// Adds a `[KIND.NAME]` table to the converted configuration, unless there is one with these keys already, and returns its name.
     pub(super) fn define(&mut self, kind: &'static str, wanted: &str, keys: Keys) -> String {
         self.define_apart(kind, wanted, 0, keys)
     }
@@ -95,7 +96,8 @@ impl Output {
         Ok(Conversion { text, counts: ledger.counts(), notes: ledger.notes, routes: self.routes.len(), closed_routes })
     }
 
-    /// Repairs the output until `check` accepts every table, and returns its text. A route that names a removed table fails the next check.
+    /// Repairs the converted configuration until `shoal check` accepts every table, and returns its text. A route that names a removed
+    /// table fails the next check.
     fn repaired(&mut self, ledger: &mut Ledger) -> Result<String, ConvertError> {
         let mut message = String::new();
         for _ in 0..CHECKS_MAX {
@@ -185,7 +187,8 @@ impl Output {
     }
 }
 
-/// Shortens repeated comments. The first route that has a comment gets it in full; later routes name only its directive.
+/// Shortens repeated comments in the converted configuration. The first route that has a comment gets it in full; later routes name only
+/// its directive.
 fn without_repetitions<'c>(comments: &'c [String], said: &mut BTreeSet<&'c str>) -> Vec<String> {
     let mut written = Vec::new();
     let mut repeated: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Compares two sets of paths. Where expressions are involved, it follows the automata of both through all possible paths.
+//! Compares two sets of request paths. Where regular expressions are involved, it follows the automata of both through all possible paths.
 
 use super::paths::{Paths, is_plain};
 use regex_automata::{Anchored, Input, hybrid::dfa::DFA};
@@ -11,7 +11,7 @@ const STATES_MAX: usize = 2_000;
 pub(super) enum Common {
     None,
     Some(Paths),
-    /// No single route can match exactly the common paths.
+    /// No single route can match exactly the intersection of the two sets of request paths.
     Unknown,
 }
 

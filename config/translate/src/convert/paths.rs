@@ -34,7 +34,7 @@ impl Paths {
         }
     }
 
-    /// Returns these paths as a template, with `{rest}` for the part that varies.
+    /// Returns this set of request paths as a template, with `{rest}` for the part that varies.
     pub(super) fn template(&self) -> String {
         format!("{}{}", self.start(), if matches!(self, Self::Exact(_)) { "" } else { "{rest}" })
     }

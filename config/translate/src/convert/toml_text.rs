@@ -1,4 +1,4 @@
-//! A table of the output, and how it is written.
+//! A TOML table of a converted configuration, and its formatting as text.
 
 use serde_json::{Value, json};
 

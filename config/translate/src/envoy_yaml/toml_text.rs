@@ -1,4 +1,4 @@
-//! Writes a limit for each path through a tree of descriptors, and a comment for all that shoal does in another way.
+//! Writes a shoal limit for each path through a tree of Envoy rate limit descriptors, and a comment wherever shoal behaves differently.
 
 use super::{Descriptor, Domain, EnvoyYamlError, RateLimit};
 use crate::convert::toml_text::{quoted, quoted_list, written_key};
@@ -20,17 +20,18 @@ bind  = \"127.0.0.1:8081\"
 serve = [\"envoy_ratelimit\"]
 ";
 
-/// Keys whose values are no credentials. Only these become part of names, which appear in metrics and usage.
+/// The Envoy rate limit descriptor keys whose values are not credentials. Only these become part of limit names, which appear in metrics
+/// and usage reports.
 const PLAIN_KEYS: [&str; 8] =
     ["generic_key", "header_match", "query_match", "source_cluster", "destination_cluster", "remote_address", "path", "method"];
 
 /// The maximum length of a generated limit name. It leaves room for a numeric suffix.
 const NAME_MAX: usize = 100;
 
-/// A descriptor that becomes a limit.
+/// An Envoy rate limit descriptor that is converted into a shoal limit.
 struct Leaf<'a> {
     domain: &'a str,
-    /// The descriptors from the root of the tree down to and including this one.
+    /// The Envoy rate limit descriptors from the root of the tree down to and including this one.
     path: Vec<&'a Descriptor>,
     name: String,
 }

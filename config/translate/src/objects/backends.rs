@@ -33,7 +33,8 @@ pub(super) struct ServiceVariant {
     pub(super) is_tls: bool,
     pub(super) keys: Table,
     pub(super) check: Option<CertificateCheck>,
-    /// Distinguishes this variant from the others of the same port. It stays the same when files are renewed.
+    /// Distinguishes these connection settings from others for the same Kubernetes Service port. It stays the same when certificate files
+    /// are renewed.
     pub(super) label: String,
 }
 

@@ -25,13 +25,13 @@ pub(super) enum Dependency {
     /// Whether a port of a Service has a pod that is ready.
     HasPods(Box<(ObjectKey, u16)>),
     GatewayServices,
-    /// A Gateway or ListenerSet as routes see it.
+    /// A dependency on those properties of a Gateway or ListenerSet that affect its routes.
     Parent(ObjectKey),
     /// A dependency on the combined settings that all Ingresses give this host.
     Host(Box<str>),
     /// Whether an Ingress has this path on this host.
     HostPath(Box<(String, String)>),
-    /// The providers, limits and defaults of the file or the documents.
+    /// A dependency on the authentication providers, limits and defaults from the node's file or the cluster's configuration documents.
     Shared,
 }
 
@@ -46,12 +46,14 @@ pub(super) struct Inputs<'a> {
     pub(super) settings: &'a ObjectSettings,
     /// The shared providers, limits and defaults. `None` while the node does not know the defaults of its cluster.
     pub(super) shared: Option<&'a SharedDefinitions>,
-    /// Shared definitions that are always available, for building parts that use none of them.
+    /// A set of shared definitions (providers, limits and defaults) that is always available, for building configuration fragments that use
+    /// none of them.
     pub(super) any_shared: &'a SharedDefinitions,
     pub(super) shared_stamp: u64,
     pub(super) parents: &'a HashMap<ObjectKey, Parent>,
     pub(super) hosts: &'a IngressHosts,
-    /// Whether this is for `shoal convert`, which assumes what only a cluster knows, and prints the parts.
+    /// Whether the translation is for `shoal convert`, which assumes what only a Kubernetes cluster knows, and prints the resulting
+    /// configuration.
     pub(super) is_report: bool,
 }
 
@@ -78,7 +80,7 @@ impl Inputs<'_> {
 pub(super) struct Context<'a> {
     pub(super) inputs: Inputs<'a>,
     seen: RefCell<Vec<Dependency>>,
-    /// The parts from the previous translation of the object, which are reused if they would be the same.
+    /// The configuration fragments from the previous translation of the Kubernetes object, which are reused if they would be the same.
     pub(super) earlier: RefCell<Vec<BuiltPart>>,
     /// The problems to report as Kubernetes Events, each with its reason.
     notes: RefCell<Vec<Problem>>,

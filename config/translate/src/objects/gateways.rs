@@ -56,7 +56,7 @@ pub(super) struct Parent {
     conditions: Vec<Value>,
     /// The additional status fields of a Gateway: its addresses, and the number of its ListenerSets.
     more_status: Value,
-    /// A stamp that changes whenever something changes that the parent's routes depend on.
+    /// A value that changes whenever something changes that the routes of this Gateway or ListenerSet depend on.
     pub(super) stamp: u64,
 }
 
@@ -70,7 +70,7 @@ pub(super) struct GatewayFacts {
     pub(super) client_certificate: Result<Option<ObjectKey>, Problem>,
 }
 
-/// All Gateways of the class.
+/// The translation of all Kubernetes Gateways of shoal's GatewayClass.
 #[derive(Clone, Default)]
 pub(super) struct Gateways {
     pub(super) parents: HashMap<ObjectKey, Parent>,

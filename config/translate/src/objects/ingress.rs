@@ -51,7 +51,7 @@ struct IngressTranslation<'a, 'c> {
     cx: &'a Context<'c>,
 }
 
-/// A host, or one of its aliases.
+/// An Ingress host, or one of its aliases from `server-alias`.
 #[derive(Clone, Copy)]
 struct HostName<'h> {
     host: &'h str,
@@ -67,7 +67,7 @@ impl HostName<'_> {
     }
 }
 
-/// Translates an Ingress into parts of the configuration. Returns `None` if it is unreadable or of another class.
+/// Translates an Ingress into configuration fragments. Returns `None` if it is unreadable or of another class.
 pub(super) fn translate(body: &Body, settings: &IngressSettings, cx: &Context<'_>) -> Option<Outcome> {
     let ingress: Ingress = cx.readable(body.read())?;
     if !hosts::is_of_class(&ingress, settings) {

@@ -20,8 +20,8 @@ use std::{
     sync::Arc,
 };
 
-/// Merges the parts from Kubernetes objects into a configuration. It reuses what has not changed, so that the node need not prepare that
-/// again.
+/// Merges the fragments translated from Kubernetes objects into a configuration. It reuses what has not changed, so that the node need not
+/// prepare that again.
 #[derive(Clone, Default)]
 pub(super) struct Merger {
     /// The services with their current pods. A change of pods leaves routes as they are.
@@ -31,13 +31,13 @@ pub(super) struct Merger {
     routes: Arc<RoutingTable>,
 }
 
-/// The accumulated content of the parts from all Kubernetes objects.
+/// The accumulated routes, services, limits, providers and files translated from all Kubernetes objects.
 struct Sum {
     routes: Vec<Arc<Route>>,
     services: Vec<Arc<ServiceConfig>>,
     by_name: HashMap<ServiceName, BuiltService>,
     limits: BTreeMap<config::LimitName, Arc<Limit>>,
-    /// The providers, oldest first, because the node identifies them by index.
+    /// The authentication providers, oldest first, because the node identifies them by index.
     providers: Vec<Arc<AuthProvider>>,
     provider_names: HashSet<config::ProviderName>,
     files: ObjectFiles,

@@ -132,10 +132,10 @@ fn owned((key, value): (&String, &Value)) -> (String, Value) {
 /// The fetched data of a Secret or ConfigMap, with the results of checking its certificates.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct ObjectData {
-    /// The `resourceVersion` that was fetched.
+    /// The `resourceVersion` at which the data of the Secret or ConfigMap was fetched.
     pub version: Arc<str>,
     pub files: BTreeMap<String, Arc<[u8]>>,
-    /// Why `tls.crt` and `tls.key` are no certificate with its key.
+    /// Why the Secret's `tls.crt` and `tls.key` are not a valid certificate and key pair.
     pub pair_problem: Option<String>,
     /// Why `ca.crt` has no usable CA certificates.
     pub authorities_problem: Option<String>,
@@ -149,7 +149,8 @@ pub struct ObjectData {
 }
 
 impl ObjectData {
-    /// Returns this data as the successor of `earlier`. If a renewal is broken, the certificate and key that have worked are kept.
+    /// Returns this Secret or ConfigMap data as the successor of the version `earlier`. If a certificate renewal is broken, the certificate
+    /// and key that have worked are kept.
     pub(super) fn following(mut self, earlier: Option<&Self>) -> Self {
         self.files_version = Arc::clone(&self.version);
         let Some(earlier) = earlier.filter(|earlier| !earlier.is_assumed) else { return self };

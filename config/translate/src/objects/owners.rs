@@ -16,10 +16,11 @@ const RECORD_KEY: &str = "owners";
 /// The maximum size in bytes of the record of host owners. An API server accepts no ConfigMap over 1 MiB.
 const RECORD_SIZE_MAX: usize = 1_000_000;
 
-/// A namespace's claim to a host.
+/// A Kubernetes namespace's request to use a host name, which only one namespace may own.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Claim {
-    /// Hosts compete only within one scope: among Ingresses, at a Gateway, or at a team's ListenerSet.
+    /// The scope within which namespaces compete for a host name: all Ingresses, a Gateway, or a ListenerSet outside its Gateway's
+    /// namespace.
     pub(super) scope: Arc<str>,
     pub(super) host: String,
     /// The namespace that claims the host. Empty for the node's own configuration.
@@ -38,14 +39,14 @@ pub(super) enum ClaimKind {
     Challenge,
 }
 
-/// The record of host owners: the namespace of each granted claim, keyed by the claim's other fields.
+/// Records which Kubernetes namespace owns each host name: the namespace of each granted claim, keyed by the claim's other fields.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub(super) struct OwnerRecord(BTreeMap<String, Arc<str>>);
 
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct HostOwners {
     pub(super) granted: OwnerRecord,
-    /// The refused claims, each with the namespace that owns the host.
+    /// The refused claims to host names, each with the Kubernetes namespace that owns the host.
     refused: HashMap<Claim, Arc<str>>,
 }
 

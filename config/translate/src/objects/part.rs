@@ -1,4 +1,5 @@
-//! The part that one rule of an object becomes: its routes, and the services, limits and providers that they name.
+//! The configuration fragment (part) that one rule of a Kubernetes object becomes: its routes, and the services, limits and providers that
+//! they name.
 
 use super::{
     ObjectKey, ObjectKind, PART_FILE,
@@ -17,7 +18,7 @@ use config::{
 };
 use std::{cell::RefCell, collections::BTreeMap, fmt, sync::Arc};
 
-/// The keys that say which requests a route takes.
+/// The route keys that say which requests a route matches.
 const MATCHING: [&str; 7] = ["id", "match", "listen", "headers", "query", "path_regex", "priority"];
 
 /// The priority of a host's final route. It is below the routes of all rules, which have no priority or a positive one.
@@ -30,7 +31,7 @@ pub(super) struct PartDraft {
     pub(super) definitions: BTreeMap<(String, String), Table>,
     pub(super) routes: Vec<RouteDraft>,
     pub(super) files: ObjectFiles,
-    /// Whether the part names a definition from the node's file or the documents.
+    /// Whether this configuration fragment refers to a definition from the node's file or the cluster's configuration documents.
     pub(super) uses_shared: bool,
 }
 
@@ -63,14 +64,14 @@ pub(super) struct PartRest {
     pub(super) limits: Vec<Arc<Limit>>,
     pub(super) providers: Vec<Arc<AuthProvider>>,
     pub(super) files: Arc<ObjectFiles>,
-    /// The part as TOML. Set only for `shoal convert`.
+    /// The configuration fragment translated from a Kubernetes object, as TOML. Set only for `shoal convert`.
     pub(super) text: String,
 }
 
 #[derive(Clone)]
 pub(super) struct BuiltService {
     pub(super) config: Arc<ServiceConfig>,
-    /// A hash of the service's keys. Parts that define a service of the same name share it.
+    /// A hash of the service's settings. Configuration fragments that define a service of the same name share that service.
     pub(super) fingerprint: u64,
     pub(super) pods: Option<PodSource>,
 }
@@ -122,7 +123,7 @@ impl PartDraft {
         services.chain(definitions).chain(self.routes.iter().map(|route| ("route", None, &route.table))).collect()
     }
 
-    /// Returns the part as TOML, for `shoal convert`.
+    /// Returns the configuration fragment translated from a Kubernetes object as TOML, for `shoal convert`.
     fn text(&self) -> String {
         let mut text = String::new();
         for (kind, name, table) in self.tables() {

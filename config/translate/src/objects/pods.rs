@@ -13,7 +13,7 @@ use std::{
     sync::Arc,
 };
 
-/// Where the endpoints of a service come from.
+/// The Kubernetes Service port whose pods are the endpoints of a shoal service.
 #[derive(Clone)]
 pub(super) struct PodSource {
     pub(super) service: ObjectKey,
@@ -33,7 +33,7 @@ struct OwnPorts {
     bound: Vec<SocketAddr>,
     /// The addresses of all shoal pods, which bind the same ports.
     pods: BTreeSet<String>,
-    /// shoal's own namespace, whose Services may lead to these ports.
+    /// shoal's own namespace, whose Services may target the ports of shoal's own pods.
     namespace: Option<Arc<str>>,
 }
 

@@ -42,7 +42,7 @@ reasons! {
     UnsupportedAddress UnsupportedProtocol UnsupportedValue
 }
 
-/// What a problem means for the callers of an object.
+/// How a problem with a Kubernetes object affects the callers of its routes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Consequence {
     None,

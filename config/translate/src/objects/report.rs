@@ -35,9 +35,9 @@ kubernetes.ingress = { listen = ["http", "https"], unverified_tls = true }
 
 /// The report of `shoal convert` on what a node would serve for a set of Kubernetes objects.
 pub struct ObjectReport {
-    /// The translated parts as TOML, with the findings on each Kubernetes object as comments.
+    /// The translated configuration as TOML, with the findings on each Kubernetes object as comments.
     pub text: String,
-    /// The findings alone, one per line.
+    /// The findings on the Kubernetes objects without the translated configuration, one per line.
     pub lines: Vec<String>,
     /// The number of Ingresses and routes.
     pub all: usize,
@@ -69,7 +69,7 @@ pub fn objects_of(documents: &[Value]) -> Vec<(ObjectKind, &Value)> {
 }
 
 impl ObjectStore {
-    /// Adds a Kubernetes object as it would be after `kubectl apply`. One that exists keeps its age. Secrets are only assumed.
+    /// Adds a Kubernetes object as it would be after `kubectl apply`. One that exists keeps its age. Secrets are replaced by stand-ins.
     pub fn put_draft(&mut self, kind: ObjectKind, object: &Value) {
         let mut new = Object::read(kind, object);
         if let Some((known, body)) = self.get(new.key()).zip(Arc::get_mut(&mut new.body)) {

@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 struct Place<'a> {
     gateway: &'a GatewayFacts,
     sockets: Vec<String>,
-    /// The port of the first socket.
+    /// The port of the first listening socket in this group of a Gateway's sockets.
     port: u16,
     is_tls: bool,
     /// The hosts that the route has on these sockets. An empty string stands for all hosts.
@@ -104,8 +104,8 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
     outcome
 }
 
-/// Records a route's claims to its hosts. A team's listener does not keep a route from naming its host: their claims decide which of the
-/// two gets it.
+/// Records the host names that a Gateway API route claims for its namespace. A listener of a ListenerSet outside the Gateway's namespace
+/// does not keep a route from naming its host: their claims decide which of the two gets it.
 fn claim_hosts(
     (route, kind): (&ObjectKey, ClaimKind),
     hosts: &[String],
@@ -197,7 +197,7 @@ impl RuleProblems {
     }
 }
 
-/// The status of a route that is not served although its parents would take it.
+/// Returns the Kubernetes status of a Gateway API route that is not served although its parents would accept it.
 pub(super) fn refused_status(status: &str, problem: &Problem) -> String {
     let mut status: Value = serde_json::from_str(status).unwrap_or_default();
     for parent in status["parents"].as_array_mut().into_iter().flatten() {

@@ -1,7 +1,7 @@
 //! The fields of objects that shoal reads. A field that is absent or null has its default, because the definitions in an API server may
 //! set none.
 
-/// Makes structs that are read from an object's JSON.
+/// Defines structs that are deserialized from a Kubernetes object's JSON.
 macro_rules! specs {
     ($($item:item)*) => {
         $(
@@ -38,7 +38,7 @@ impl std::fmt::Display for Unreadable {
 }
 
 specs! {
-    /// An object of which only `spec` is kept.
+    /// A Kubernetes object of which only `spec` is kept.
     pub(crate) struct WithSpec<T: Default> {
         pub(crate) spec: T,
     }

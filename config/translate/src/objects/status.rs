@@ -1,4 +1,4 @@
-//! Conditions, and how the status that an object should have is joined with the one that it has.
+//! Builds Kubernetes status conditions, and merges an object's desired status with its current one.
 
 use super::{items, members, problem::Problem, shortened, text};
 use serde_json::{Map, Value, json};
@@ -7,7 +7,7 @@ pub(super) fn condition(kind: &str, holds: bool, reason: &str, message: &str) ->
     json!({ "type": kind, "status": if holds { "True" } else { "False" }, "reason": reason, "message": shortened(message, 4_096) })
 }
 
-/// A condition that holds unless there is a problem.
+/// Returns a Kubernetes status condition of type `kind` that is true unless there is a problem.
 pub(super) fn holds_unless(kind: &str, problem: Option<&Problem>) -> Value {
     problem.map_or_else(|| condition(kind, true, kind, ""), |problem| condition(kind, false, problem.reason.name(), &problem.message))
 }
@@ -15,7 +15,7 @@ pub(super) fn holds_unless(kind: &str, problem: Option<&Problem>) -> Value {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Difference {
     None,
-    /// The statuses differ only in their messages, which change between releases.
+    /// The desired and the current Kubernetes status differ only in their messages, which change between releases.
     Wording,
     Meaning,
 }

@@ -1,4 +1,5 @@
-//! The objects that a node knows. Each change gets a stamp, by which a translation knows whether what it has read is still the same.
+//! The node's store of Kubernetes objects. Each change gets a stamp (a counter value), by which a translation can tell whether the objects
+//! that it has read have changed.
 
 use super::{
     Object, ObjectData, ObjectKey, ObjectKind,
@@ -195,11 +196,13 @@ impl ObjectStore {
         self.gateway_services.0.iter().filter_map(|key| Some(&self.get(key)?.body))
     }
 
-    /// Returns the change stamp of a Kubernetes object. This method and the next return 0 for what does not exist.
+    /// Returns the store's change counter as of the last change to a Kubernetes object, or 0 if the object does not exist.
     pub(super) fn stamp(&self, key: &ObjectKey) -> u64 {
         self.objects.get(key).map_or(0, |(_, stamp)| *stamp)
     }
 
+    /// Returns the store's change counter as of the last change to a Kubernetes kind in a namespace (in any, if that is empty), or 0 if
+    /// there is no such collection.
     pub(super) fn collection_stamp(&self, kind: ObjectKind, namespace: &Arc<str>) -> u64 {
         if namespace.is_empty() {
             return self.kind_stamps.get(&kind).copied().unwrap_or_default();

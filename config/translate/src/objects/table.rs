@@ -1,4 +1,4 @@
-//! A table of a part. Each value is known by where it comes from.
+//! A configuration table translated from a Kubernetes object. Each value records its origin, such as an annotation.
 
 use crate::convert::toml_text::{written, written_key};
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ impl fmt::Display for Origin {
 }
 
 impl Entry {
-    /// The message with the entry's origin before it.
+    /// Prefixes `message` with where this configuration value comes from, such as an annotation.
     pub(super) fn explain(&self, message: impl fmt::Display) -> String {
         self.origin.as_ref().map_or_else(|| message.to_string(), |origin| format!("{origin}: {message}"))
     }
@@ -70,7 +70,7 @@ impl Table {
         self.put(Entry { path: table.split('.').chain([name]).map(String::from).collect(), value: value.into(), origin: None });
     }
 
-    /// Sets or adds a header with exactly this value.
+    /// Writes a header edit into `table`, with a literal value in which braces are not placeholders.
     pub(super) fn set_header(&mut self, table: &str, name: &str, text: &str) {
         self.set_in(table, &name.to_ascii_lowercase(), if text.contains('{') { json!({ "text": text }) } else { text.into() });
     }
@@ -114,14 +114,14 @@ impl Table {
         Self { entries: self.entries.extract_if(.., |entry| keys.contains(&entry.path[0].as_str())).collect() }
     }
 
-    /// Sets the origin of all entries that have none yet.
+    /// Records `origin`, such as an annotation, as the source of all configuration values in this table that have none yet.
     pub(super) fn mark_origin(&mut self, origin: &Origin) {
         for entry in &mut self.entries {
             entry.origin.get_or_insert_with(|| origin.clone());
         }
     }
 
-    /// Returns the origin of the table's first key, if all keys have an origin.
+    /// Returns where the first value of this configuration table comes from, such as an annotation, if that is recorded for all its values.
     pub(super) fn origin(&self) -> Option<&Origin> {
         self.entries.iter().map(|entry| entry.origin.as_ref()).collect::<Option<Vec<_>>>()?.first().copied()
     }

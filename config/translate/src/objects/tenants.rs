@@ -1,4 +1,4 @@
-//! Keeps each namespace within its number of routes, and to its own hosts if they are not shared.
+//! Enforces each Kubernetes namespace's maximum number of routes and, unless hosts are shared, confines it to the host names that it owns.
 
 use super::{
     ObjectKey,
@@ -58,7 +58,7 @@ pub(super) struct Tenants<'a> {
     max: usize,
     owners: &'a HostOwners,
     served: HashMap<Arc<str>, Size>,
-    /// By namespace, the route counts of the Kubernetes objects that have their own protection.
+    /// By namespace, the route counts of the Kubernetes objects that have their own access restrictions.
     protecting: HashMap<Arc<str>, Size>,
 }
 

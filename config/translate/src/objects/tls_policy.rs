@@ -24,7 +24,7 @@ const ANCESTORS_MAX: usize = 16;
 pub(super) struct PolicyUse {
     pub(super) policy: ObjectKey,
     pub(super) gateway: ObjectKey,
-    /// Whether an older policy names the same target.
+    /// Whether an older BackendTLSPolicy names the same target.
     pub(super) is_conflicted: bool,
 }
 
@@ -63,7 +63,7 @@ pub(super) fn apply(
     Ok(())
 }
 
-/// Returns the path of the file with a policy's CA certificates, or `None` for the system's CAs.
+/// Returns the path of the file with a BackendTLSPolicy's CA certificates, or `None` for the system's CAs.
 fn authorities(
     policy: &ObjectKey,
     validation: &PodValidation,

@@ -1,4 +1,4 @@
-//! Keeps the translation of each object, and translates again those whose inputs have changed.
+//! Caches the translation of each Kubernetes object, and translates again those whose inputs have changed.
 
 use super::{
     ObjectHost, ObjectKey, ObjectKind, ObjectStore,
@@ -67,8 +67,8 @@ pub(super) struct Translated {
     pub(super) selection: Selection,
 }
 
-/// Translates Kubernetes objects into configuration. Its cached state does not affect the results, except for resting ports and for host
-/// owners that are not recorded yet.
+/// Translates Kubernetes objects into configuration. Its cached state does not affect the results, except for recently freed Gateway ports,
+/// which stay unused for a while, and for owners of host names that are not yet recorded in the ConfigMap.
 #[derive(Clone, Default)]
 pub struct Translator {
     pub(super) base: Option<(Arc<GatewayConfig>, bool)>,
@@ -80,7 +80,7 @@ pub struct Translator {
     ports: PortHistory,
     pub(super) hosts: IngressHosts,
     hosts_stamp: Option<(u64, u64, u64)>,
-    /// The owners of hosts at Gateways.
+    /// Which Kubernetes namespace owns each host name at the Gateways.
     pub(super) owners: HostOwners,
     taken_hosts: TakenHosts,
     /// The content of the ConfigMap that records which namespace owns each host, and that ConfigMap's change stamp.
@@ -105,8 +105,8 @@ pub struct ObjectNote {
 pub type ObjectCounts = BTreeMap<&'static str, (usize, usize)>;
 
 impl Translator {
-    /// Returns `base` with the parts of all Kubernetes objects, or the previous configuration if nothing in it has changed. `is_configured`
-    /// is false while the node waits for the documents of its cluster.
+    /// Returns `base` with the configuration translated from all Kubernetes objects, or the previous configuration if nothing in it has
+    /// changed. `is_configured` is false while the node waits for the configuration documents of its cluster.
     pub fn translate(
         &mut self,
         store: &ObjectStore,
@@ -278,7 +278,7 @@ fn is_fault(note: &Problem) -> bool {
     note.reason.consequence() == Consequence::Fault
 }
 
-/// The owners of hosts at Gateways.
+/// Decides which Kubernetes namespace owns each host name at the Gateways.
 fn decide_owners(gateways: &Gateways, objects: &[Translated], records: [&OwnerRecord; 2]) -> HostOwners {
     let mut claims: Vec<(&Body, &Claim)> = gateways.claims.iter().map(|(set, claim)| (&**set, claim)).collect();
     for object in objects {

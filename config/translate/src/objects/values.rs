@@ -1,4 +1,5 @@
-//! Hands the tables of a part to the code that checks files. The span of each value is its position in a list of origins.
+//! Hands the tables translated from a Kubernetes object to the code that checks configuration files. The span of each value is its position
+//! in a list of origins.
 
 use super::table::{Entry, Origin, Table};
 use serde_json::Value;

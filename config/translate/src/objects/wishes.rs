@@ -1,4 +1,5 @@
-//! What should be in the API server: the statuses of objects, the Services of Gateways, the record of hosts, and Events.
+//! The desired state in the Kubernetes API server: the statuses of objects, the Services of Gateways, the ConfigMap of host name owners,
+//! and Events.
 
 use super::{
     ObjectHost, ObjectKey, ObjectKind, ObjectStore, Translator,

@@ -36,7 +36,7 @@ pub struct Write {
     pub method: WriteMethod,
     pub path: String,
     pub body: Value,
-    /// The desired state, as JSON, that this write is made for.
+    /// The desired state, as JSON, that this write to the Kubernetes API is made for.
     wish: Arc<str>,
 }
 
@@ -64,9 +64,9 @@ pub struct WritePlan {
 
 struct Progress {
     wish: Arc<str>,
-    /// The version that the object had when it was last compared.
+    /// The `resourceVersion` that the Kubernetes object had when it was last compared with its desired state.
     compared: Option<Arc<str>>,
-    /// The version that this node's write produced. It counts as correct, even if an older resource definition dropped fields from it.
+    /// The Kubernetes `resourceVersion` that this node's write produced. It counts as correct, even if an older CRD dropped fields from it.
     written: Option<Arc<str>>,
     /// Since when and how the object differs from its desired state. `None` while it does not.
     wrong: Option<(Instant, Difference)>,

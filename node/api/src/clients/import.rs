@@ -5,19 +5,19 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The most keys in one batch.
+/// The maximum number of API keys in one import batch.
 pub const IMPORTED_AT_ONCE: usize = 500;
 
 /// One batch of API keys to import from another gateway.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KeyImport {
-    /// A name for where the keys come from. An import changes only keys of the same source.
+    /// A name for the system that the API keys are imported from. An import changes only keys of the same source.
     pub source: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = IMPORTED_AT_ONCE))]
     pub keys: Vec<KeyToImport>,
-    /// Ids of keys to disable, because the source has them no more.
+    /// Ids of API keys to disable, because the system that they were imported from no longer has them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = IMPORTED_AT_ONCE))]
     pub missing: Vec<String>,
@@ -43,14 +43,14 @@ pub struct KeyToImport {
     /// When the key expires, in milliseconds since 1970.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub expires: Option<Option<u64>>,
-    /// The networks that the key may be used from. An empty list lifts only networks that an import has set.
+    /// The networks that the imported API key may be used from. An empty list removes only network restrictions that an import has set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub networks: Option<Vec<String>>,
-    /// Whether the key does not work at its source.
+    /// Whether the API key is unusable in the system that it is imported from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
-    /// The restriction at the source because of which the key is imported as `disabled`. If an operator enables the key, later imports
-    /// with the same restriction leave it enabled.
+    /// The restriction in the exporting system because of which the API key is imported as `disabled`. If an operator enables the key,
+    /// later imports with the same restriction leave it enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restriction: Option<String>,
 }
@@ -61,7 +61,7 @@ pub struct KeyToImport {
 pub struct KeyImportReport {
     pub keys: Vec<ImportedKeyReport>,
     pub missing: Vec<ImportedKeyReport>,
-    /// The members that have stored the batch. Only with `wait`, and if something was written.
+    /// The cluster members that have stored the batch of imported API keys. Only with `wait`, and if something was written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_by: Option<RecordHolders>,
 }
@@ -70,54 +70,55 @@ pub struct KeyImportReport {
 #[serde(default)]
 pub struct ImportedKeyReport {
     pub outcome: KeyOutcome,
-    /// The key's id, and earlier ones.
+    /// The imported API key's id, and its earlier ids.
     pub ids: Vec<String>,
-    /// Whether a record is written for the key or its client.
+    /// Whether the import stores a change to the API key or its client.
     pub writes: bool,
-    /// Why the key is refused, or what else its operator should know.
+    /// Why the import of the API key is refused, or what else its operator should know.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
-    /// The client that the key belongs to before the import.
+    /// The client that the API key belongs to before the import.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holder: Option<Arc<str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<FoundClient>,
 }
 
-/// What an import does to a key.
+/// What an import does to an API key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "KeyImportOutcome")]
 pub enum KeyOutcome {
     Created,
     Changed,
-    /// An import has disabled the key, and the reason is gone.
+    /// The API key is enabled again: an earlier import disabled it, and the reason is gone.
     Enabled,
-    /// The key gets a new id, because the pepper was replaced.
+    /// The imported API key gets a new id, because the pepper (the secret mixed into key hashes) was replaced.
     Renewed,
-    /// The key is disabled, because it is missing from its source.
+    /// The API key is disabled, because the system that it was imported from no longer has it.
     Disabled,
     /// The imported key is blocked in the system that it comes from.
     Blocked,
     Unchanged,
-    /// The key or its client was revoked, and stays so.
+    /// The imported API key or its client was revoked, and stays so.
     Revoked,
-    /// The key cannot be imported, so nothing of the batch is.
+    /// The API key cannot be imported, so nothing of the batch is.
     Refused,
-    /// An outcome that only a later release knows.
+    /// An outcome of an API key import that only a later release knows.
     #[default]
     #[serde(other)]
     #[schemars(skip)]
     Unknown,
 }
 
-/// The state of a key's client before the import. `shoal keys import` uses it so that two names at the source do not become one client.
+/// The state of an API key's client before the import. `shoal keys import` uses it so that two names in the exporting system do not become
+/// one client.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "KeyImportClient")]
 pub struct FoundClient {
     pub state: ClientState,
-    /// Only for a known client: the name that an import made it for, or else its note.
+    /// Only for an existing client: the name in the exporting system for which an API key import created it, or else the client's note.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source_name: Option<Arc<str>>,
 }

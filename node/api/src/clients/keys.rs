@@ -10,7 +10,7 @@ use std::sync::Arc;
 #[serde(default)]
 pub struct ApiKeyReport {
     pub id: String,
-    /// `key`, `secret` or `token`.
+    /// The kind of credential: `key` (an API key), `secret` (a client secret) or `token` (an operator's token).
     pub r#type: String,
     /// The client that owns the key, or for a token the operator.
     pub client: Arc<str>,
@@ -18,7 +18,7 @@ pub struct ApiKeyReport {
     pub client_ref: Option<Arc<str>>,
     /// The word after `shl_` in the key.
     pub env: Arc<str>,
-    /// The name of the source that the key was imported from.
+    /// The name of the system that the API key was imported from.
     pub source: Option<Arc<str>>,
     pub name: Arc<str>,
     /// `active`, or why the key is refused, such as `disabled`, `expired` or `revoked`.
@@ -52,7 +52,7 @@ pub struct ChangedApiKey {
     pub notes: RecordChangeNotes,
 }
 
-/// A key, a secret or a token that has just been created.
+/// An API key, a client secret or an operator's token that has just been created.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct CreatedApiKey {
@@ -62,14 +62,14 @@ pub struct CreatedApiKey {
     pub key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaces: Option<ReplacedApiKey>,
-    /// For a secret: whether its client was created with it.
+    /// For a new client secret: whether its client was created with it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub is_new_client: Option<bool>,
     #[serde(flatten)]
     pub notes: RecordChangeNotes,
 }
 
-/// The key that a new one replaces.
+/// The old API key that a newly created one replaces.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ReplacedApiKey {
@@ -176,7 +176,7 @@ pub struct ShownApiKey {
 pub struct ApiKeyVerdict {
     /// `granted`, `unknown`, `disabled`, `expired` or `revoked`.
     pub result: String,
-    /// `key` or `secret`.
+    /// The kind of credential that was checked: `key` (an API key) or `secret` (a client secret).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub r#type: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -189,7 +189,7 @@ pub struct ApiKeyVerdict {
     /// When the key expires. Only for a valid key; null if it never expires.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub expires: Option<Option<String>>,
-    /// Since when the key is refused; null if that is not recorded.
+    /// Since when the API key has been refused; null if that is not recorded.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub since: Option<Option<String>>,
 }

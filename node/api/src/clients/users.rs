@@ -78,7 +78,7 @@ pub struct UserChange {
 }
 
 impl NewUser {
-    /// What the user may do, as a change of a user who may do nothing.
+    /// Returns the new user's scopes, roles and `disabled` flag, as a change to be applied to a user that has none.
     pub fn rights(&self) -> UserChange {
         UserChange {
             password: None,

@@ -15,60 +15,60 @@ use std::sync::Arc;
 #[schemars(rename = "DocumentChange")]
 pub struct ChangeReport {
     pub document: Arc<str>,
-    /// Whether the change was stored. False for a dry run, and if there was nothing to change.
+    /// Whether the configuration change was stored in the cluster. False for a dry run, and if there was nothing to change.
     pub stored: bool,
-    /// Whether all documents had these contents already.
+    /// Whether all configuration documents already had the submitted contents.
     pub same: bool,
-    /// Whether the document existed before.
+    /// Whether the configuration document existed before the change.
     pub exists: bool,
     pub created: bool,
-    /// The new revision if it is stored, and otherwise the same as `previous`.
+    /// The configuration document's new revision if the change is stored, and otherwise the same as `previous`.
     pub revision: Option<String>,
-    /// The revision that was served before.
+    /// The revision of the configuration document that was served before the change.
     pub previous: Option<String>,
-    /// The revisions whose conflicts the change ends.
+    /// The configuration revisions whose conflicts with concurrent changes are resolved by this change.
     pub settles: Vec<String>,
     /// A one-line summary of `diff`.
     pub summary: String,
     pub diff: ConfigChanges,
-    /// The warnings about the document.
+    /// The warnings about the submitted configuration document.
     pub problems: Vec<DraftProblem>,
     /// The outcome for each document, if the change or rollback covers several documents.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub documents: Option<Vec<DocumentOutcome>>,
-    /// A sentence for each queue whose messages the change leaves behind.
+    /// A sentence for each queue whose messages the configuration change leaves behind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub left_behind: Option<Vec<String>>,
     /// The members that do not serve the stored configuration, against which the proposed one is compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<Vec<MemberDocuments>>,
-    /// What the change does to recent requests. Null for a change that is stored without a trial.
+    /// How the configuration change would affect recent requests. Null for a change that is stored without a canary trial.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub impact: Option<Option<DraftImpact>>,
 
-    /// In a dry run: whether the draft is compared with the node's own files.
+    /// In a dry run: whether the proposed configuration is compared with the node's local configuration files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub against_files: Option<bool>,
-    /// In a dry run: the stages that a trial would have.
+    /// In a dry run: the stages that a canary trial of the configuration change would have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stages: Option<Vec<String>>,
-    /// In a dry run: a unified diff, or null with `against_files`.
+    /// In a dry run: a unified diff of the configuration text, or null if `against_files` is true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub text_diff: Option<Option<String>>,
 
-    /// For a stored change: the stages of its trial.
+    /// For a stored configuration change: the stages of its canary trial.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trial: Option<Vec<TrialStageReport>>,
-    /// For a stored change: the members that serve it.
+    /// For a stored configuration change: the cluster members that serve it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub served_by: Option<Vec<Arc<str>>>,
-    /// For a stored change: the members that serve their own files.
+    /// For a stored configuration change: the cluster members that serve their local configuration files instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub serving_files: Option<Vec<Arc<str>>>,
-    /// For a stored change: the other members that do not serve it.
+    /// For a stored configuration change: the other cluster members that do not serve it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing: Option<Vec<SilentMember>>,
-    /// For a stored change: null, unless a change that was made at the same time keeps it from being served.
+    /// For a stored configuration change: null, unless a change that was made at the same time keeps it from being served.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conflict: Option<Option<DocumentConflict>>,
 }
@@ -82,13 +82,13 @@ impl ChangeReport {
         self.conflict.as_ref()?.as_ref()
     }
 
-    /// The revision before the change, unless that one has removed the document.
+    /// Returns the configuration document's revision before the change, unless that revision removed the document.
     pub fn served_revision(&self) -> Option<&str> {
         if self.exists { self.previous.as_deref() } else { None }
     }
 }
 
-/// One of the documents of a change. The fields mean what they do for a change of one document.
+/// The outcome for one configuration document in a change of several. The fields mean what they do for a change of one document.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct DocumentOutcome {
@@ -99,7 +99,7 @@ pub struct DocumentOutcome {
     pub created: bool,
     pub revision: Option<String>,
     pub previous: Option<String>,
-    /// A one-line summary of `diff`. Absent, as `diff` is, if none of the document's parts changes.
+    /// A one-line summary of `diff`. Absent, as `diff` is, if no route, service or other definition in the configuration document changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub summary: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -112,23 +112,24 @@ impl DocumentOutcome {
     }
 }
 
-/// A stage of a trial that the change has passed.
+/// A stage that a configuration change has passed in its canary trial, in which some nodes serve it before the others.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TrialStageReport {
-    /// The stage, as written in `trial` of `[config]`.
+    /// The stage of the configuration's canary trial, as written in `trial` of `[config]`.
     pub stage: String,
-    /// The members that have served the draft configuration.
+    /// The cluster members that served the proposed configuration in this stage of its canary trial.
     pub members: Vec<Arc<str>>,
-    /// The requests that the draft configuration has answered.
+    /// The number of requests that the proposed configuration answered in this stage of its canary trial.
     pub requests: u64,
-    /// The requests of the trial that the cache answered alone.
+    /// The number of requests in the configuration's canary trial that the cache answered alone.
     pub hits: u64,
-    /// The requests of the trial that were refused: with a status from 400 to 498, other than 404.
+    /// The number of requests in the configuration's canary trial that were refused: with a status from 400 to 498, other than 404.
     pub refusals: u64,
-    /// The requests of the trial that went to changed routes, without cache hits. Null if these are not known.
+    /// The number of requests in the configuration's canary trial that went to changed routes, without cache hits. Null if these are not
+    /// known.
     pub changed_requests: Option<u64>,
-    /// Whether there were enough requests for a verdict.
+    /// Whether this stage of the canary trial had enough requests to judge the proposed configuration.
     pub judged: bool,
 }
 
@@ -138,7 +139,7 @@ pub struct TrialStageReport {
 pub struct ObjectsDraft {
     #[schemars(with = "Vec<Map<String, Value>>")]
     pub objects: Vec<Value>,
-    /// Also say what would become of this node's recent requests.
+    /// Whether to also report how the Kubernetes objects would affect this node's recent requests.
     #[serde(default, deserialize_with = "is_true")]
     pub impact: bool,
 }
@@ -202,7 +203,7 @@ pub struct ConfigChanges {
     pub drills: bool,
     pub redis: bool,
     pub kubernetes: bool,
-    /// The settings of the cluster's own tokens.
+    /// Whether the settings for the access tokens that the cluster issues have changed.
     pub tokens: bool,
     /// Routes that asked for credentials, allowed only some networks or had conditions, and now let every caller pass.
     pub opened: Vec<Arc<str>>,
@@ -215,7 +216,7 @@ pub struct ConfigChanges {
     pub kept: Option<String>,
 }
 
-/// The names of the changed parts of one kind, in the order of the files.
+/// The names of the added, removed and changed definitions of one kind, such as routes, in the order of the configuration files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ChangedNames {

@@ -1,4 +1,4 @@
-//! What a draft of the configuration would change for recent requests. `impact_report` makes and merges these reports.
+//! What a proposed configuration would change for recent requests. `impact_report` makes and merges these reports.
 
 use crate::SilentMember;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -12,10 +12,10 @@ pub struct DraftImpact {
     /// The report as `shoal diff --impact` prints it.
     pub text: String,
     pub report: ImpactReport,
-    /// The members whose requests the report lacks. Absent if only this node is asked.
+    /// The cluster members whose recent requests are missing from the impact report. Absent if only this node is asked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing: Option<Vec<SilentMember>>,
-    /// False if the operator may not see the impact of this draft, and otherwise absent.
+    /// False if the operator may not see the impact of the proposed configuration on recent requests, and otherwise absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub judged: Option<bool>,
 }
@@ -25,7 +25,7 @@ pub struct DraftImpact {
 pub struct ImpactReport {
     /// The age of the oldest sampled request, in seconds.
     pub oldest_s: u64,
-    /// Nodes that are configured to remember no requests.
+    /// The number of nodes that are configured to keep no sample of recent requests.
     pub nodes_without_sample: u64,
     pub requests: RequestCount,
     pub findings: Vec<Finding>,
@@ -57,17 +57,18 @@ pub struct Finding {
     pub detail: String,
     pub requests: RequestCount,
     pub clients: BTreeSet<String>,
-    /// Whether there are callers beside `clients`: more clients, or callers that no provider knows.
+    /// Whether the configuration change affects callers other than `clients`: more clients, or callers that no authentication provider
+    /// knows.
     pub has_other_callers: bool,
     pub examples: Vec<ExampleRequest>,
-    /// What callers do that a schema refuses, such as "sends no `shop`".
+    /// What the affected callers do that fails schema validation, such as "sends no `shop`".
     #[serde(skip_serializing_if = "String::is_empty")]
     pub habit: String,
     /// The affected requests by client; "" stands for callers without a client.
     pub by_client: BTreeMap<String, RequestCount>,
 }
 
-/// The ways in which a draft configuration changes a request, in the order in which they are shown.
+/// The ways in which a proposed configuration changes the handling of a request, in the order in which they are shown.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FindingKind {
@@ -83,7 +84,7 @@ pub enum FindingKind {
     OtherRefusal,
     OtherRoute,
     NotJudged,
-    /// A kind of a later release.
+    /// A kind of effect on requests that only a later shoal release knows.
     #[default]
     #[serde(other)]
     Other,
@@ -110,7 +111,7 @@ pub struct ExampleRequest {
 #[schemars(rename = "ImpactNewStatuses")]
 pub struct NewStatuses {
     pub listed: BTreeSet<u16>,
-    /// Whether nothing is known, so that any status is possible.
+    /// Whether the response under the proposed configuration cannot be predicted, so that any HTTP status is possible.
     pub is_any: bool,
     /// The statuses of `listed` that the proposed configuration is known to give. The others depend on what cannot be predicted.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -123,7 +124,8 @@ pub struct NewStatuses {
 #[schemars(rename = "ImpactStatusForecast")]
 pub struct StatusForecast {
     pub requests: u64,
-    /// Pairs of statuses and a number of requests. A request counts in at most one entry.
+    /// Pairs of the HTTP statuses that a proposed configuration may newly give and the number of requests that may get them. A request
+    /// counts in at most one entry.
     #[schemars(schema_with = "pairs_schema")]
     pub new_statuses: Vec<(NewStatuses, u64)>,
 }

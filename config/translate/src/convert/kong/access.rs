@@ -1,4 +1,4 @@
-//! The plugins that are about callers: who they are, and which groups may pass.
+//! Converts the Kong plugins that authenticate callers and restrict access by group.
 
 use super::{
     Converter, NAMED_MAX,
@@ -151,7 +151,7 @@ impl Converter<'_> {
         providers
     }
 
-    /// Defines the JWT providers of all consumers. If there are many, those of consumers with the same groups share a name prefix.
+    /// Defines the JWT providers of all Kong consumers. If there are many, those of consumers with the same ACL groups share a name prefix.
     fn providers_of_consumers(&mut self, config: &Entity, variant: usize) -> Vec<String> {
         let mut entries: Vec<String> = Vec::new();
         let mut kinds: Vec<String> = Vec::new();

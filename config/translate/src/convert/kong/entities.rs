@@ -5,19 +5,20 @@ use regex::Regex;
 use serde_json::{Map, Value};
 use std::{collections::BTreeMap, sync::LazyLock};
 
-/// Fields that any entity may have, and that change nothing.
+/// Descriptive fields that any Kong entity may have, and that do not affect requests.
 const DESCRIBING: &str = "id name tags created_at updated_at ws_id instance_name _comment _ignore";
 
-/// Top-level keys that need no conversion: `shoal keys import` reads them, or they matter only to a plugin that is judged separately.
+/// Top-level keys of a Kong decK file that need no conversion: `shoal keys import` reads them, or they matter only to a plugin that is
+/// judged separately.
 const OTHER_LISTS: &str = "_format_version _transform _info _plugin_configs _workspace _konnect consumer_groups acls keyauth_credentials \
     basicauth_credentials hmacauth_credentials oauth2_credentials ca_certificates vaults";
 
 #[derive(Clone, Default)]
 pub(super) struct Entity {
-    /// How messages name the entity, such as "route orders".
+    /// How conversion messages name the Kong entity, such as "route orders".
     pub(super) place: String,
     pub(super) fields: Map<String, Value>,
-    /// The name or id of each entity that this one belongs to, by the owner's kind.
+    /// The name or id of each Kong entity that this one belongs to, by the owner's kind.
     pub(super) owners: BTreeMap<&'static str, String>,
     pub(super) serial: usize,
 }
@@ -61,7 +62,7 @@ impl Entity {
         }
     }
 
-    /// Returns the nested object in `field` as an entity of its own.
+    /// Returns the nested object in `field` as a Kong entity of its own.
     pub(super) fn part(&self, field: &str, place: String) -> Self {
         Self { place, fields: self.get(field).as_object().cloned().unwrap_or_default(), owners: BTreeMap::new(), serial: self.serial }
     }

@@ -1,4 +1,4 @@
-//! Reads the `expression` of a route, and writes it as alternatives with the fields of traditional routes.
+//! Parses the `expression` of a Kong route into alternatives, each with the fields of a traditional Kong route.
 
 use crate::convert::paths::escape;
 use regex::Regex;
@@ -14,10 +14,11 @@ static PREDICATE: LazyLock<Regex> = LazyLock::new(|| {
         .expect("it is valid")
 });
 
-/// One alternative of a route expression: the requests that meet all of several predicates.
+/// One alternative of a Kong route expression: the requests that meet all of several predicates.
 #[derive(Clone, Default)]
 pub(super) struct Alternative {
-    /// The predicates as the route fields `paths`, `hosts`, `methods` and `protocols`. A path that begins with `=` is exact.
+    /// The predicates of a Kong route expression as the traditional route fields `paths`, `hosts`, `methods` and `protocols`. A path that
+    /// begins with `=` is exact.
     pub(super) fields: Map<String, Value>,
     pub(super) headers: Map<String, Value>,
     pub(super) query: Map<String, Value>,

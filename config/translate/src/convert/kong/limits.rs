@@ -55,8 +55,8 @@ impl Converter<'_> {
         ]
     }
 
-    /// Defines the limits of single consumers, with names that begin with `start`. Consumers with the same settings share a limit, which
-    /// counts each of them separately.
+    /// Defines the rate limits of individual Kong consumers, with names that begin with `start`. Consumers with the same settings share a
+    /// limit, which counts each of them separately.
     fn own_limits(&mut self, plugins: &[Plugin], start: &str, logins: &[&str]) -> Vec<String> {
         let mut alike: BTreeMap<String, Vec<(&Plugin, Vec<String>)>> = BTreeMap::new();
         for plugin in plugins {

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 const CONVERTED: &str = "issuer auth_methods client_id client_secret scopes scopes_required scopes_claim audience_required roles_required \
     roles_claim groups_required groups_claim upstream_headers_claims upstream_headers_names redirect_uri leeway anonymous";
 
-/// Prefixes of the fields that say how Kong talks to the issuer, keeps sessions and answers refusals. These fields neither admit nor refuse
-/// a caller.
+/// Prefixes of the `openid-connect` plugin's fields that say how Kong talks to the issuer, keeps sessions and answers refusals. These
+/// fields neither admit nor refuse a caller.
 const NEEDLESS_STARTS: &str = "session_ cache_ cluster_cache redis token_ logout_ login_ downstream_ authorization_ unauthorized_ forbidden_ \
     unexpected_ introspection_ userinfo_ revocation_ end_session_ discovery_ rediscovery_ response_ refresh_ client_ password_ bearer_token_ \
     id_token_ verify_ http_ https_ no_proxy ssl_verify timeout keepalive display_errors expose_error_code hide_credentials run_on_preflight \

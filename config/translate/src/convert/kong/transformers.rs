@@ -1,4 +1,4 @@
-//! The plugins that change requests and responses.
+//! Converts Kong's request and response transformer plugins.
 
 use super::{Converter, entities::Entity};
 use crate::convert::toml_text::{Keys, text};
@@ -14,7 +14,7 @@ impl Edits {
         self.0.entry(key).or_insert_with(|| json!({}))[name] = value;
     }
 
-    /// Adds `name` to the removal list `key`, and drops any value that an earlier plugin has set for it.
+    /// Adds a name, such as a header's, to the removal list `key`, and drops any value that an earlier Kong plugin has set for it.
     pub(super) fn remove(&mut self, key: &'static str, name: &str) {
         if let Some(Value::Object(set)) = self.0.get_mut(&*key.replace("remove", "set")) {
             set.remove(name);
@@ -74,7 +74,8 @@ impl Converter<'_> {
         }
     }
 
-    /// Converts one action of a transformer plugin on one field. `keys` are the route keys that remove, set and add.
+    /// Converts one action of a Kong transformer plugin on one field, such as `headers`. `keys` are the route keys that remove, set and
+    /// add.
     fn edits(&mut self, part: &Entity, action: &str, field: &str, keys: [&'static str; 3], edits: &mut Edits) {
         let origin = part.origin(field);
         let [remove, set, add] = keys;

@@ -1,4 +1,4 @@
-//! What a location answers, and the keys for `return`.
+//! Converts how an nginx location responds, and generates the route keys for `return`.
 
 use super::{
     Converter,

@@ -8,7 +8,7 @@ use serde_json::Map;
 const FOR_REDIRECTS: [&str; 6] =
     ["x-scheme", "x-auth-request-redirect", "x-forwarded-scheme", "x-forwarded-ssl", "x-forwarded-port", "x-sent-from"];
 
-/// Returns the name of a header of the authentication response, if a resolved string consists only of that header's variable.
+/// Returns the name of a header of the `auth_request` response, if the nginx string `resolved` consists only of that header's variable.
 pub(super) fn answer_header(resolved: &str) -> Option<String> {
     Some(values::only_variable(resolved)?.strip_prefix("auth_http_")?.replace('_', "-"))
 }

@@ -24,7 +24,7 @@ const METHODS: [&str; 7] = ["HEAD", "GET", "POST", "PUT", "PATCH", "DELETE", "OP
 /// Stands for the methods that no condition names.
 pub(super) const OTHER_METHOD: &str = "OTHER";
 
-/// What a variable is compared with.
+/// The test that an nginx `if` or `map` applies to a variable.
 #[derive(Clone, Copy)]
 pub(super) enum Comparison<'t> {
     /// The variable is neither empty nor `0`.
@@ -66,8 +66,8 @@ impl<'t> Condition<'t> {
 }
 
 impl Comparison<'_> {
-    /// Applies the comparison to `text`, and returns the groups by number and name if it matches. The outer `None` means a pattern that
-    /// only PCRE supports.
+    /// Applies the comparison of an nginx `if` or `map` to `text`, and returns the regex groups by number and name if it matches. The outer
+    /// `None` means a pattern that only PCRE supports.
     pub(super) fn groups(self, text: &str) -> Option<Option<Vec<(String, String)>>> {
         let regex = match self {
             Self::IsSet => return Some((!["", "0"].contains(&text)).then(Vec::new)),
@@ -84,7 +84,7 @@ impl Comparison<'_> {
         Some(Some(groups))
     }
 
-    /// Returns a regular expression that matches a whole value if the comparison holds for it.
+    /// Returns a regular expression that matches a whole value if this comparison of an nginx `if` or `map` holds for it.
     fn regex(self) -> Option<String> {
         Some(match self {
             Self::IsSet => "[^0].*|0.+".into(),
@@ -98,7 +98,7 @@ impl Comparison<'_> {
 
 /// A set of requests, split by the result of a comparison.
 pub(super) struct Divided<'a> {
-    /// The requests for which the comparison holds. Their rules have to come first.
+    /// The requests for which the comparison of an nginx variable holds. Their routing rules have to come first.
     pub(super) fitting: Vec<Way<'a>>,
     pub(super) others: Option<Way<'a>>,
 }

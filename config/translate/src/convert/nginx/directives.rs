@@ -4,7 +4,7 @@
 pub(super) type BlockKind = char;
 
 pub(super) enum Treatment {
-    /// Another module converts the directive where it applies.
+    /// Another module converts the nginx directive where it applies.
     Converted,
     Needless,
     Differs(&'static str),
@@ -82,7 +82,7 @@ const NEEDLESS: &str = "user worker_processes worker_rlimit_nofile worker_rlimit
     http2_max_concurrent_streams http2_chunk_size http2_body_preread_size http2_recv_timeout http2_idle_timeout client_body_in_single_buffer \
     fastcgi_buffers fastcgi_buffer_size fastcgi_read_timeout fastcgi_cache_path uwsgi_read_timeout recursive_error_pages";
 
-/// Pairs of an argument and the directives that, with this argument, ask for what shoal does anyway.
+/// Pairs of an argument and the nginx directives that, with this argument, ask for what shoal does anyway.
 const NEEDLESS_WITH: [(&str, &str); 2] = [
     ("on", "etag chunked_transfer_encoding merge_slashes ignore_invalid_headers absolute_redirect"),
     ("off", "port_in_redirect server_name_in_redirect ssl_early_data disable_symlinks proxy_force_ranges gunzip ssi"),

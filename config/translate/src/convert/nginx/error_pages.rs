@@ -11,7 +11,7 @@ use config::file::choice::PAGE_MAX;
 use serde_json::{Map, Value, json};
 use std::{path::Path, rc::Rc};
 
-/// What an `error_page` says about one status.
+/// What an nginx `error_page` directive specifies for one HTTP status.
 pub(super) struct Page<'a> {
     pub(super) directive: &'a Directive,
     pub(super) target: &'a str,

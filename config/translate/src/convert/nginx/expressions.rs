@@ -20,7 +20,8 @@ const LENGTH_MAX: usize = 4_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Use {
     Value,
-    /// The expression decides on a refusal. It must not read a header that shoal removes, or it would refuse other requests than nginx.
+    /// The generated CEL expression decides whether a request is refused. It must not read a header that shoal removes, or it would refuse
+    /// other requests than nginx.
     Refusal,
 }
 
@@ -75,7 +76,8 @@ impl<'a> Converter<'a> {
         .filter(|condition| condition.len() <= LENGTH_MAX)
     }
 
-    /// Translates a resolved string into CEL. `name` is used to tell whether its literal parts may be secrets.
+    /// Translates an nginx string, with its variables written `$(name)`, into CEL. `name` is used to tell whether its literal parts may be
+    /// secrets.
     fn in_cel(&mut self, variables: &Variables, name: &str, resolved: &str, used_for: Use) -> Option<String> {
         let mut maps = Vec::new();
         let text = self.text_in_cel(resolved, name, Reading { variables, used_for, depth: 0 }, &mut maps)?;
@@ -89,7 +91,7 @@ impl<'a> Converter<'a> {
         Some(text)
     }
 
-    /// Translates a resolved string into CEL, and adds each `map` that it reads to `maps`.
+    /// Translates an nginx string, with its variables written `$(name)`, into CEL, and adds each `map` that it reads to `maps`.
     fn text_in_cel(&self, resolved: &str, name: &str, reading: Reading<'_>, maps: &mut Vec<&'a Directive>) -> Option<String> {
         let mut parts = Vec::new();
         for (index, piece) in resolved.split("$(").enumerate() {

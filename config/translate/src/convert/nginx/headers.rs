@@ -92,7 +92,7 @@ impl<'a> Converter<'a> {
         (keys, host)
     }
 
-    /// Converts the resolved value of a header. The error names a variable that shoal lacks.
+    /// Converts an nginx header value whose known variables are already substituted. The error names a variable that shoal lacks.
     fn header_value(&mut self, way: &Way<'a>, directive: &Directive, resolved: &str) -> Result<Value, String> {
         if resolved == "$(request_method)" {
             return Ok(json!({ "expr": "method" }));

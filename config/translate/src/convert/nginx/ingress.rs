@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, ops::Range};
 pub(crate) use super::forwarding::is_sent_to_auth;
 
 const SNIPPET_SIZE_MAX: usize = 64 << 10;
-/// The maximum number of rules from the snippets of one host. Each rule is compared with all locations.
+/// The maximum number of routing rules converted from the nginx snippets of one Ingress host. Each rule is compared with all locations.
 const RULES_MAX: usize = 1_000;
 
 /// The variables that ingress-nginx sets in every location.
@@ -45,7 +45,7 @@ const REFUSED: &str = "root alias try_files index types proxy_pass grpc_pass aut
 /// all.
 const WITHOUT_EFFECT: &str = "satisfy ssl_protocols underscores_in_headers proxy_cache proxy_next_upstream proxy_ssl_name auth_request_set";
 
-/// A snippet with the name of its annotation.
+/// An nginx configuration snippet with the name of the Ingress annotation that contains it.
 pub(crate) type Snippet = (&'static str, String);
 
 /// The nginx server that ingress-nginx writes for one host of Ingresses.
@@ -160,7 +160,7 @@ impl Writer {
         all
     }
 
-    /// Takes out the directives that have no effect in an Ingress.
+    /// Removes the nginx directives that have no effect in an Ingress snippet. Fails on a directive that a snippet may not have.
     fn sift(&mut self, directives: &mut Vec<Directive>) -> Result<(), String> {
         let is_among = |names: &str, directive: &Directive| names.split_whitespace().any(|name| name == directive.name());
         let is_off = |directive: &Directive| directive.args == ["off"];

@@ -1,4 +1,4 @@
-//! Finds the location for the caller's path, for a path that `rewrite` has changed, and for a name with `@`.
+//! Finds the nginx location for the caller's path, for a path that `rewrite` has changed, and for a name with `@`.
 
 use super::{
     Converter,
@@ -120,7 +120,8 @@ fn leads_to(directives: &[&Directive], paths: &Paths) -> bool {
     })
 }
 
-/// Returns the caller's paths that become `common` after a `rewrite` has replaced the prefix of `way` with the prefix of `changed`.
+/// Reverses an nginx `rewrite` that replaces the path prefix of `way` with that of `changed`: returns the original request paths that it
+/// turns into `common`.
 fn before_rewrite(way: &Way<'_>, changed: &Paths, common: &Paths) -> Option<Paths> {
     let (Paths::Prefix(old), Paths::Prefix(new)) = (&way.paths, changed) else { return None };
     let start = format!("{old}{}", common.start().strip_prefix(new)?);

@@ -1,4 +1,4 @@
-//! Finds the value of a `map` where it is the same for all requests, and otherwise divides requests by its entries.
+//! Finds the value of an nginx `map` where it is the same for all requests, and otherwise divides requests by its entries.
 
 use super::{
     Converter,
@@ -45,7 +45,7 @@ pub(super) fn entries(map: &Directive) -> Option<Entries<'_>> {
 }
 
 impl<'a> Converter<'a> {
-    /// Sets the variable of each `map` whose value follows from what is known.
+    /// Sets the variable of each nginx `map` whose value can be determined during conversion.
     pub(super) fn set_known_maps(&mut self, variables: &mut Variables) {
         for _ in 0..DEPTH_MAX {
             for (name, map) in self.maps.iter().filter(|(name, _)| !self.assigned.contains(*name)) {

@@ -10,7 +10,7 @@ use super::{
 use crate::convert::toml_text::Keys;
 use serde_json::{Map, Value, json};
 
-/// The argument of `proxy_pass` or `grpc_pass`, resolved.
+/// The argument of nginx's `proxy_pass` or `grpc_pass`, with known variables substituted, split into scheme, authority and URI.
 pub(super) struct Destination<'t> {
     /// The scheme of the destination. Empty if an environment variable contains it.
     pub(super) scheme: &'t str,

@@ -176,7 +176,8 @@ impl<'a> Converter<'a> {
     }
 }
 
-/// Returns the value of the only group of `pattern`, if that group captures the rest of every path of the form `path`.
+/// Returns the value of the only group of the nginx regular expression `pattern`, if that group captures the rest of every path of the form
+/// `path`.
 fn group_after_start(pattern: &str, path: &str) -> Option<String> {
     let found = START_AND_REST.captures(pattern)?;
     let rest = path.strip_prefix(&found[2].replace('\\', "")).filter(|rest| rest.starts_with(&found[4]))?;

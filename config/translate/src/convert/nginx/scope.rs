@@ -8,7 +8,7 @@ use crate::convert::ledger::Ledger;
 use config::ColdSort as _;
 use std::{collections::BTreeMap, rc::Rc};
 
-/// The directives of one block that have to be converted.
+/// The directives of one nginx block that have to be converted.
 #[derive(Default)]
 pub(super) struct Block<'a> {
     pub(super) in_order: Vec<&'a Directive>,

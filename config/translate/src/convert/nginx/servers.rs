@@ -1,4 +1,4 @@
-//! Finds the hosts that each server gets on each listener, and writes its routes for them.
+//! Finds the hosts that each nginx `server` block gets on each listener, and writes its routes for them.
 
 use super::{
     Converter,
@@ -129,7 +129,7 @@ impl<'a> Converter<'a> {
         all
     }
 
-    /// Adds to `asked` the hosts that a condition or a `map` in `directives` compares with. Returns whether any of them reads the host.
+    /// Adds to `asked` the hosts that an nginx `if` or `map` in `directives` compares with. Returns whether any of them reads the host.
     fn add_asked_hosts(&self, directives: &[Directive], depth: usize, asked: &mut Vec<String>) -> bool {
         let is_host = |variable: &str| ["$host", "$http_host"].contains(&variable);
         let mut reads_host = false;

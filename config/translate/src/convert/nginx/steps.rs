@@ -1,4 +1,4 @@
-//! Runs `if`, `set`, `rewrite`, `return` and `limit_except`, and makes a rule for each way through them.
+//! Interprets nginx's `if`, `set`, `rewrite`, `return` and `limit_except`, and makes a routing rule for each branch through them.
 
 use super::{
     Converter,
@@ -20,7 +20,8 @@ use std::{collections::BTreeMap, rc::Rc};
 
 const STEPS: [&str; 7] = ["if", "limit_except", "set", "set_escape_uri", "rewrite", "return", "break"];
 
-/// The maximum number of times that requests are split. Each `if` that does not answer may double the number of rules.
+/// The maximum number of times that nginx conditions may split a set of requests. Each `if` that does not answer may double the number of
+/// routing rules.
 const FORKS_MAX: u8 = 5;
 
 /// The nginx directives that never refuse a request. An `if` block that has only these does not restrict access.
@@ -289,7 +290,8 @@ impl<'a> Converter<'a> {
     }
 }
 
-/// Drops the rules for special requests in each location where `others`, the rules for all other requests, have the same effect.
+/// Drops the routing rules for a subset of requests in each nginx location where `others`, the rules for all other requests, have the same
+/// effect.
 fn without_needless(rules: Vec<Rule>, others: &[Rule]) -> Vec<Rule> {
     let effects = |rules: &[Rule], position: usize| -> Vec<_> {
         let effect = |rule: &Rule| {

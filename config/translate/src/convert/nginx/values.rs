@@ -1,4 +1,4 @@
-//! Reads times, sizes, and texts with variables.
+//! Parses nginx durations, sizes, and strings with variables.
 
 use super::syntax::Directive;
 use regex::{Captures, Regex};
@@ -25,7 +25,8 @@ static GROUP: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\{g\d+\}").expect(
 /// `{g1}` is a part of its path.
 #[derive(Clone, Default)]
 pub(super) struct Variables {
-    /// The known values by variable name: from `set`, from groups of regular expressions, and from each `map` whose value is known.
+    /// The known values of nginx variables by name: from `set`, from groups of regular expressions, and from each `map` whose value is
+    /// known.
     values: BTreeMap<String, String>,
     /// What is known of the request, such as its scheme. Only conditions use it; headers keep their placeholders.
     pub(super) facts: BTreeMap<&'static str, String>,
@@ -34,7 +35,7 @@ pub(super) struct Variables {
 }
 
 impl Variables {
-    /// Sets a variable to `value`, which is already resolved. A value that is too long counts as unknown.
+    /// Sets an nginx variable to `value`, in which known variables are already substituted. A value that is too long counts as unknown.
     pub(super) fn set(&mut self, name: &str, value: &str) {
         let name = variable_name(name);
         if value.len() < TEXT_MAX {
@@ -79,14 +80,15 @@ impl Variables {
         VARIABLE.replace_all(text, replacement).into_owned()
     }
 
-    /// Returns a resolved string with all `facts` substituted, if it is then the same for all requests.
+    /// Substitutes the known request properties (`facts`) for the variables of an nginx string, and returns the result if it is then the
+    /// same for all requests.
     pub(super) fn known(&self, resolved: &str) -> Option<String> {
         let text = RESOLVED.replace_all(resolved, |found: &Captures<'_>| self.facts.get(&found[1]).cloned().unwrap_or(found[0].into()));
         (!text.contains("$(") && !text.contains("${") && !has_capture(&text)).then(|| text.into_owned())
     }
 }
 
-/// Turns the variables of a resolved string into placeholders. The error names a variable that has no placeholder.
+/// Turns the nginx variables in a string, written `$(name)`, into shoal placeholders. The error names a variable that has no placeholder.
 pub(super) fn placeholders(resolved: &str) -> Result<String, String> {
     let mut unknown = None;
     let text = RESOLVED.replace_all(resolved, |found: &Captures<'_>| {
@@ -100,12 +102,12 @@ pub(super) fn placeholders(resolved: &str) -> Result<String, String> {
     unknown.map_or(Ok(text.into_owned()), Err)
 }
 
-/// Returns the names of the variables in a resolved string.
+/// Returns the names of the nginx variables in a string, where they are written `$(name)`.
 pub(super) fn variables_in(resolved: &str) -> impl Iterator<Item = &str> {
     RESOLVED.find_iter(resolved).map(|found| &found.as_str()[2..found.len() - 1])
 }
 
-/// Returns the name of the variable if a resolved string consists of exactly one variable.
+/// Returns the variable's name if a string consists of exactly one nginx variable, written `$(name)`.
 pub(super) fn only_variable(resolved: &str) -> Option<&str> {
     variables_in(resolved).next().filter(|name| name.len() + 3 == resolved.len())
 }

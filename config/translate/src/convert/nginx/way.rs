@@ -1,4 +1,4 @@
-//! A set of requests that take the same way through a server, and what holds for them so far.
+//! A set of requests that take the same branches through an nginx `server` block, with the directives and variables in effect so far.
 
 use super::{
     locations::Location,
@@ -27,17 +27,17 @@ pub(super) struct Way<'a> {
     pub(super) query: Map<String, Value>,
     /// The tests of headers and query parameters that these requests fail, because earlier rules took the requests that pass.
     pub(super) failed: Vec<String>,
-    /// The resolved path and query that `rewrite` has produced. A trailing `?` drops the caller's query.
+    /// The path and query that nginx's `rewrite` has produced, with known variables substituted. A trailing `?` drops the caller's query.
     pub(super) target: Option<String>,
     pub(super) phase: Phase,
     pub(super) pass: Option<&'a Directive>,
     /// Whether an `if` or `limit_except` holds, which turns `try_files` off.
     pub(super) is_within_condition: bool,
-    /// The number of internal redirects that the requests have gone through. `forks` counts how often a condition has split them with both
-    /// parts going on.
+    /// The number of nginx internal redirects that the requests have gone through.
     pub(super) redirects: u8,
+    /// How often an nginx condition has split the requests, with both parts continuing to the next directive.
     pub(super) forks: u8,
-    /// The route keys that restrict access in a location that the requests have left.
+    /// The route keys that restrict access in an nginx location that the requests have left by an internal redirect.
     pub(super) earlier_guards: Keys,
     pub(super) earlier_size: Option<String>,
     /// The CEL conditions that a request must meet so that none of the `if` blocks passed so far refuses it.
@@ -81,7 +81,7 @@ impl<'a> Way<'a> {
         }
     }
 
-    /// Returns the same requests as they enter another location, before its steps have run.
+    /// Returns the same requests as they enter another nginx location, before its directives such as `if` and `rewrite` have run.
     pub(super) fn in_location(&self, location: &Rc<Location<'a>>) -> Self {
         Self {
             location: Rc::clone(location),
@@ -138,7 +138,8 @@ fn group_of<'r>(regex: &'r str, name: &str) -> Option<&'r str> {
     (!inner.contains(['(', '$']) && !inner.ends_with('\\') && !regex.contains("(?i") && !is_optional).then_some(inner)
 }
 
-/// Rewrites the captures of `old` in `text` for `new`, which is a subset of those paths.
+/// Rewrites the capture placeholders in `text`, such as `{rest}`, which refer to the path set `old`, so that they refer to its subset
+/// `new`.
 pub(super) fn rebased(text: &str, old: &Paths, new: &Paths) -> String {
     if old == new || !values::has_capture(text) {
         return text.into();

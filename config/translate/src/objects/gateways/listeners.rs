@@ -25,13 +25,13 @@ pub(in crate::objects) struct Listener {
     pub(in crate::objects) kinds: Vec<ObjectKind>,
     /// The namespaces whose routes may attach, from `allowedRoutes.namespaces`.
     pub(in crate::objects) namespaces: NamespaceRule,
-    /// The name of the socket that serves the listener's routes. `None` if they are not served.
+    /// The name of the shoal listener (socket) that serves this Gateway listener's routes. `None` if they are not served.
     pub(in crate::objects) socket: Option<String>,
     /// The hosts of other listeners on the same port that fall within this listener's host name.
     pub(in crate::objects) narrower: Vec<String>,
     /// Whether the listener has a host name and belongs to a ListenerSet outside the Gateway's namespace.
     pub(in crate::objects) is_of_team: bool,
-    /// The hosts in `narrower`, without those of ListenerSets outside the Gateway's namespace.
+    /// The hosts of more specific listeners on the same port (`narrower`), without those of ListenerSets outside the Gateway's namespace.
     pub(in crate::objects) narrower_of_gateway: Vec<String>,
     pub(super) certificates: Vec<CertificateFiles>,
     pub(super) client_ca: Option<PathBuf>,
@@ -41,7 +41,7 @@ pub(in crate::objects) struct Listener {
     pub(super) broken_renewal: Option<Problem>,
 }
 
-/// For each port, its listeners by their group and their position in it.
+/// The listeners on each port of a Gateway, each as the index of its owner (the Gateway or a ListenerSet) and its index there.
 pub(super) type ListenersByPort = BTreeMap<u16, Vec<(usize, usize)>>;
 
 impl Listener {
@@ -226,7 +226,8 @@ pub(in crate::objects) fn covers(outer: &str, inner: &str) -> bool {
     outer.is_empty() || outer == inner || outer.strip_prefix('*').is_some_and(|suffix| inner.ends_with(suffix))
 }
 
-/// Whether `from` and `selector` of a rule admit a namespace. `own` is that of the object with the rule.
+/// Whether `from` and `selector` of an `allowedRoutes` or `allowedListeners` rule admit a namespace. `own` is that of the object with the
+/// rule.
 pub(in crate::objects) fn is_admitted(rule: &NamespaceRule, default: FromNamespaces, own: &str, namespace: &str, cx: &Context<'_>) -> bool {
     match (rule.from.unwrap_or(default), &rule.selector) {
         (FromNamespaces::All, _) => true,

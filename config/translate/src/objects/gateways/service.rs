@@ -25,7 +25,7 @@ const REST: Duration = Duration::from_secs(600);
 /// The annotation that lists the labels and annotations shoal has written, so that it can remove them and leave those of others.
 const WRITTEN: &str = "shoal/written";
 
-/// Clouds decide by annotations with these words in their names who can reach a load balancer.
+/// Substrings of the names of those Service annotations by which cloud providers decide who can reach a load balancer.
 const OF_REACH: [&str; 12] = [
     "source-ranges",
     "internal",
@@ -167,7 +167,8 @@ impl<'a> GatewayServices<'a> {
         state
     }
 
-    /// The labels and annotations of a Gateway's Service. The operator's annotations win, also against others about the same matter.
+    /// Returns the labels and annotations of a Gateway's Service. Annotations from shoal's configuration override the Gateway's, including
+    /// differently named ones about the same matter.
     fn metadata(&self, gateway: &ObjectKey, infrastructure: &Infrastructure, notes: &mut Vec<Problem>) -> Value {
         let settings = self.settings;
         let is_of_reach = |name: &str| OF_REACH.iter().any(|word| name.to_ascii_lowercase().contains(word));

@@ -1,4 +1,4 @@
-//! The annotations that restrict access: networks, limits, passwords, and services that are asked. None is passed over.
+//! Translates the Ingress annotations that restrict access: networks, limits, passwords and external authentication. None is ignored.
 
 use super::{
     annotations::{Annotations, own_secret},

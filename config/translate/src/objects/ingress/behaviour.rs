@@ -25,7 +25,7 @@ use config::{CertificateCheck, IngressSettings, documents::ObjectFiles};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// Annotations that set a header, and may have the variables of nginx.
+/// The Ingress annotations that set a header, each with that header. Their values may have nginx variables.
 const HEADERS: [(&str, &str); 2] = [("upstream-vhost", "host"), ("x-forwarded-prefix", "x-forwarded-prefix")];
 
 pub(super) struct Behaviour {
@@ -35,7 +35,7 @@ pub(super) struct Behaviour {
     files: ObjectFiles,
     rewrite: Option<String>,
     pub(super) variant: ServiceVariant,
-    /// The annotation, the header and the value of each of [`HEADERS`] that is there.
+    /// The annotation name, header name and value of each header-setting annotation ([`HEADERS`]) that the Ingress has.
     headers: Vec<(&'static str, &'static str, String)>,
     /// The redirect that an annotation asks for: the annotation's name, the status and the URL.
     redirect: Option<(&'static str, u64, String)>,
@@ -249,7 +249,7 @@ impl Behaviour {
         self.keys.has("cors") && !self.settings.keys.has("cors")
     }
 
-    /// The key of `upstream-hash-by` for a path.
+    /// Returns the load balancing hash key from the `upstream-hash-by` annotation, for one Ingress path.
     pub(super) fn hash_by(&self, ingress: &ObjectKey, path: &IngressPath) -> Option<String> {
         path.variables(ingress).template(self.hash_by.as_ref()?, &BTreeMap::new()).ok()
     }

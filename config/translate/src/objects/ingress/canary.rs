@@ -1,4 +1,5 @@
-//! Canaries. Their requests pass all the rules of the main Ingress. A header decides first, then a cookie, then the weight.
+//! Translates canary Ingresses. Their requests pass all the rules of the main Ingress. A header selects the canary first, then a cookie,
+//! then the weight.
 
 use super::{annotations::Annotations, find_backend, paths::IngressPath};
 use crate::{
@@ -34,7 +35,8 @@ struct CanaryChoice {
 }
 
 impl Canary {
-    /// The oldest canary of a path, in the namespace of the main Ingress. As in ingress-nginx, one without a ready pod is passed over.
+    /// Returns the oldest canary Ingress for a path, in the namespace of the main Ingress. As in ingress-nginx, one without a ready pod is
+    /// passed over.
     pub(super) fn of_path(all: &[Arc<Body>], main: &ObjectKey, path: &IngressPath, cx: &Context<'_>) -> Option<Self> {
         let with_path = |body: &Arc<Body>| {
             let ingress: Ingress = body.read().ok()?;

@@ -53,7 +53,7 @@ impl CustomErrors {
         errors
     }
 
-    /// Applies `default-backend` and `custom-http-errors` to a route that forwards to `own`.
+    /// Applies the Ingress annotations `default-backend` and `custom-http-errors` to a route that forwards to the backend `own`.
     pub(super) fn apply(
         &self,
         (ingress, path): (&ObjectKey, &IngressPath),

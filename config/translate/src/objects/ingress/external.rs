@@ -17,7 +17,7 @@ const FOR_REDIRECTS: [&str; 5] = ["x-scheme", "x-auth-request-redirect", "x-forw
 
 pub(super) struct External {
     url: String,
-    /// The address of the login, and the parameter for the address to return to.
+    /// The login URL from `auth-signin`, and the name of its query parameter for the URL to return to.
     login: Option<(String, String)>,
     headers: Vec<String>,
     snippet: Option<String>,
@@ -41,7 +41,7 @@ impl External {
         Ok(Some(Self { url: url.into(), login, headers: headers.map(String::from).collect(), snippet }))
     }
 
-    /// Whether an address has a variable whose value differs between the paths of an Ingress.
+    /// Whether `auth-url` or the login URL has an nginx variable whose value differs between the paths of an Ingress.
     pub(super) fn depends_on_path(&self) -> bool {
         let mut addresses = self.login.iter().map(|(login, _)| login).chain([&self.url]);
         addresses.any(|address| {
@@ -49,7 +49,7 @@ impl External {
         })
     }
 
-    /// Returns the table of the external provider for the paths of one host.
+    /// Returns the TOML table of the external authentication provider (`auth-url`) for the paths of one Ingress host.
     pub(super) fn table(&self, ingress: &ObjectKey, host: &str, variables: &LocationVariables, cx: &Context<'_>) -> Result<Table, String> {
         let is_one_host = !host.is_empty() && !host.starts_with('*');
         let filled = |annotation: &str, resolved: String| {

@@ -35,7 +35,7 @@ pub(in crate::objects) struct IngressHosts {
 pub(in crate::objects) struct HostFacts {
     /// The oldest Ingress that has the host.
     pub(super) first: Option<ObjectKey>,
-    /// The Ingresses that name the host and do not get it, each with the namespace that has it.
+    /// The Ingresses that name the host but may not use it, each with the namespace that owns the host.
     pub(super) refused: Vec<(ObjectKey, Arc<str>)>,
     /// The host's aliases, under which all its paths are served.
     pub(super) aliases: Vec<String>,
@@ -46,7 +46,7 @@ pub(in crate::objects) struct HostFacts {
     pub(super) has_tls: bool,
     /// How many Ingresses of the host may restrict access, counted up to two.
     pub(super) guarded: usize,
-    /// The Ingresses that ask for a protection of the whole host which shoal does not support.
+    /// The Ingresses that ask for an access restriction on the whole host which shoal does not support.
     pub(super) closers: Vec<ObjectKey>,
     pub(super) canaries: Vec<Arc<Body>>,
     pub(super) snippets: ServerSnippets,
@@ -62,7 +62,7 @@ enum Role {
     Solver,
 }
 
-/// What one Ingress contributes to the facts about its hosts.
+/// The settings of one Ingress that are combined with those of other Ingresses on the same hosts.
 #[derive(Default)]
 struct Summary {
     role: Role,

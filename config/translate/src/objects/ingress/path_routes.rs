@@ -20,7 +20,8 @@ use crate::{
 use config::shared_definitions::SharedDefinitions;
 use serde_json::json;
 
-/// The maximum number of attempts to build a part. Each drops one more annotation that has an error and restricts no caller.
+/// The maximum number of attempts to build the configuration for an Ingress path. Each drops one more annotation that has an error and
+/// restricts no caller.
 const ATTEMPTS_MAX: usize = 8;
 
 /// A subset of the requests to an Ingress host, for which routes are made.
@@ -31,7 +32,7 @@ pub(super) struct Placement<'p> {
     pub(super) path: Option<&'p IngressPath>,
     pub(super) found: PathMatch,
     pub(super) rule: Option<&'p SnippetRule>,
-    /// Whether the placement covers all requests of the path.
+    /// Whether the routes being made cover all requests of the Ingress path, and not only a subset.
     pub(super) is_whole: bool,
 }
 
@@ -107,7 +108,7 @@ impl IngressTranslation<'_, '_> {
         self.build_leniently(&mut part)
     }
 
-    /// Builds a part without the annotations that have an error and do not restrict access.
+    /// Builds the configuration for an Ingress path, dropping the annotations that have an error and do not restrict access.
     fn build_leniently(&self, part: &mut PartDraft) -> Result<BuiltPart, PartError> {
         for _ in 1..ATTEMPTS_MAX {
             match part.build(self.key, self.cx) {

@@ -80,7 +80,7 @@ pub(super) struct PathMatch {
     pub(super) keys: Table,
     /// For an Ingress path with a trailing slash, such as `/a/`: the match for `/a`, if that is redirected to it.
     pub(super) without_slash: Option<Table>,
-    /// The captures, by the numbers of their groups.
+    /// The names of the route's path captures, by group number in the Ingress path's regular expression.
     pub(super) captures: BTreeMap<String, String>,
     /// Why the path cannot be matched exactly. If set, `keys` match more requests than the path would, and may only be used to refuse them.
     pub(super) problem: Option<String>,
@@ -162,7 +162,7 @@ impl PathMatch {
         narrowed
     }
 
-    /// Turns `$1` of a target into its capture.
+    /// Replaces `$1` to `$9` in a rewrite target with placeholders for the corresponding path captures.
     pub(super) fn template(&self, target: &str) -> Result<String, String> {
         let mut pieces = target.split('$');
         let mut template = literal_braces(pieces.next().unwrap_or_default());

@@ -1,7 +1,8 @@
-//! What the snippets of a host's Ingresses make of its paths.
+//! Applies the nginx snippet annotations of a host's Ingresses to its paths.
 //!
-//! Most snippets treat all requests of a path alike, or tell them apart by method or header. They add keys and routes to that path.
-//! A snippet that reads the path, or has a `location`, has the whole host converted: each of its routes is then an expression with a priority.
+//! Most snippets treat all requests of a path alike, or tell them apart by method or header. They add keys and routes to that path. A
+//! snippet that reads the path, or has a `location`, has the whole host converted: each of its routes is then a regular expression with a
+//! priority.
 
 use super::{annotations::Annotations, paths::IngressPath};
 use crate::{
@@ -25,11 +26,12 @@ pub(super) struct RuleList {
 
 /// The rules for an Ingress host whose nginx snippets are converted together instead of path by path.
 pub(super) struct ConvertedHost {
-    /// A hash of all inputs that the host was converted from.
+    /// A hash of all inputs that the nginx snippets of the Ingress host were converted from.
     fingerprint: u64,
-    /// For each location: its Ingress, and its position among that one's paths.
+    /// For each generated nginx location: its Ingress, and its index among the paths of that Ingress.
     pub(super) paths: Vec<(ObjectKey, usize)>,
-    /// The rule lists for the host, and then for each alias. An error says why all paths are closed.
+    /// The routing rules converted from nginx snippets, for the Ingress host and then for each alias. An error says why all paths refuse
+    /// requests.
     pub(super) lists: Vec<Result<Vec<RuleList>, String>>,
 }
 
@@ -55,8 +57,8 @@ impl ServerSnippets {
         self.0.iter().filter(|(own, _)| **own == *namespace).map(|(_, text)| ("server-snippet", text.clone())).collect()
     }
 
-    /// Returns the location for an Ingress path with its snippets. Server snippets of the namespace that named the host first apply to all
-    /// paths; those of another namespace apply only to its own paths.
+    /// Returns the nginx location for an Ingress path with its snippets. Server snippets of the namespace that named the host first apply
+    /// to all paths; those of another namespace apply only to its own paths.
     fn location(&self, first: &ObjectKey, (key, ingress): (&ObjectKey, &Ingress), path: &IngressPath) -> IngressLocation {
         let annotations = Annotations::of(ingress);
         let mut snippets = if key.namespace == first.namespace { Vec::new() } else { self.of(&key.namespace) };
@@ -65,7 +67,8 @@ impl ServerSnippets {
         IngressLocation { patterns: vec![vec!["/".into()]], variables: path.variables(key), snippets, rewrite: None, is_grpc }
     }
 
-    /// The rules for one path of a host that is not converted as a whole. `None` if no snippet holds for it.
+    /// Converts the nginx snippets of one Ingress path into routing rules, on a host that is converted path by path. `None` if no snippet
+    /// applies to the path.
     pub(super) fn rules_of_path(
         &self,
         first: &ObjectKey,
@@ -111,7 +114,7 @@ pub(super) struct HostInputs<'a> {
 }
 
 impl ConvertedHost {
-    /// Converts the snippets of a host as a whole. Returns `earlier` if the inputs have not changed.
+    /// Converts the nginx snippets of all paths of an Ingress host together. Returns `earlier` if the inputs have not changed.
     pub(super) fn of(inputs: &HostInputs<'_>, earlier: Option<&Arc<Self>>) -> Arc<Self> {
         let mut all = Vec::new();
         for (key, ingress) in inputs.ingresses {

@@ -42,7 +42,7 @@ pub(super) fn is_of_ingress_nginx(kind: ObjectKind, object: &Value) -> bool {
     kind == ObjectKind::ConfigMap && (is_labelled || is_named)
 }
 
-/// The keys that have not been converted yet.
+/// The entries of the ingress-nginx ConfigMap that have not been converted yet.
 struct Data<'d>(BTreeMap<&'d str, &'d str>);
 
 impl<'d> Data<'d> {

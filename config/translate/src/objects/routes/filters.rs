@@ -1,4 +1,4 @@
-//! The filters and timeouts of a rule as the keys of routes.
+//! Translates the filters and timeouts of an HTTPRoute or GRPCRoute rule into shoal route keys.
 
 use super::{
     Place,
@@ -49,7 +49,7 @@ pub(super) fn redirect(filter: &Redirect, place: &Place<'_>, route: &mut RouteDr
     }
 }
 
-/// The new path of a redirect or a rewrite, for one match.
+/// Returns the path template of an HTTPRoute's redirect or rewrite filter, for one match of its rule.
 pub(super) fn new_path(modifier: &PathModifier, of: &Match) -> Result<String, String> {
     match (&*modifier.r#type, &of.prefix) {
         ("ReplaceFullPath", _) => Ok(literal_path(&modifier.replace_full_path)),

@@ -1,4 +1,4 @@
-//! The matches of a rule as the keys of routes.
+//! Translates the matches of an HTTPRoute or GRPCRoute rule into shoal route keys.
 
 use crate::{
     convert::{paths, toml_text::one_or_many},
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 /// The name of the capture for the part of a path after a matched prefix.
 pub(super) const REST: &str = "rest";
 
-/// One match of a rule, without its hosts.
+/// One match of an HTTPRoute or GRPCRoute rule, without its hosts.
 pub(super) struct Match {
     /// The method of the match followed by a space, or empty for any method.
     method: String,
@@ -116,7 +116,7 @@ pub(super) fn widen(table: &mut Table) {
     }
 }
 
-/// An expression for all paths that begin with the plain text at the start of `regex`.
+/// Returns a regular expression for all paths that begin with the literal text at the start of `regex`.
 fn starting_like(regex: &str) -> String {
     let mut depth = 0_i32;
     let mut has_alternatives = false;

@@ -109,7 +109,8 @@ impl RuleTranslation<'_, '_> {
         self.rule.filters.iter().chain(of_backends).any(|filter| !HARMLESS.contains(&&*filter.r#type))
     }
 
-    /// Whether the routes of `intended`, whose matches are invalid, would restrict access. Returns true if that is uncertain.
+    /// Whether the routes of the translated Gateway API rule `intended`, whose matches are invalid, would restrict access. Returns true if
+    /// that is uncertain.
     fn protects(&self, mut intended: PartDraft) -> bool {
         for route in &mut intended.routes {
             matches::widen(&mut route.table);
@@ -118,7 +119,8 @@ impl RuleTranslation<'_, '_> {
         self.may_protect() && !intended.build(self.route, self.cx).is_ok_and(is_open)
     }
 
-    /// Builds the parts for a rule that cannot be served. `intended` has as much of the rule as could be translated.
+    /// Builds configuration that refuses the requests of a Gateway API rule that cannot be served. `intended` has as much of the rule as
+    /// could be translated.
     fn close(&mut self, closure: Closure, routes: &[RouteDraft], intended: PartDraft) -> Vec<BuiltPart> {
         let why = match closure {
             Closure::NoBackend(why) => why,
@@ -151,7 +153,7 @@ impl RuleTranslation<'_, '_> {
         message
     }
 
-    /// Returns a draft route with all keys of the rule except those of the match.
+    /// Translates everything in a Gateway API rule except its matches into an unchecked shoal route.
     fn action(&mut self, part: &mut PartDraft) -> Result<RouteDraft, Closure> {
         let table = Table::default().with("auth", "none").with("max_body", "unlimited");
         let mut route = RouteDraft { table, ..RouteDraft::default() };
@@ -213,7 +215,7 @@ impl RuleTranslation<'_, '_> {
         Settings::read(self.route, &map.name, self.cx).map_err(|why| Closure::Unresolved(Problem::new(Reason::InvalidSettings, why)))
     }
 
-    /// Returns the name of the service for a backend, or why nothing is sent there.
+    /// Returns the name of the shoal service for a Gateway API `backendRef`, or why nothing is sent there.
     fn service(&mut self, reference: &BackendRef, part: &mut PartDraft) -> Result<String, String> {
         let service = self.cx.reference(self.route, &reference.reference(), &[ObjectKind::Service], Reason::InvalidKind);
         let backend = service

@@ -1,4 +1,4 @@
-//! Ingresses.
+//! The fields of a Kubernetes Ingress that shoal reads.
 
 use super::{Port, Texts};
 
@@ -57,7 +57,7 @@ specs! {
 pub(crate) enum PathType {
     Exact,
     Prefix,
-    /// `defaultBackend`, which is no path of a rule.
+    /// Stands for the Ingress's `defaultBackend`, which is not a path of any rule.
     #[serde(skip)]
     Fallback,
     #[default]

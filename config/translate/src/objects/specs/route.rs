@@ -45,8 +45,9 @@ specs! {
         pub(crate) filters: Vec<Filter>,
         pub(crate) backend_refs: Vec<BackendRef>,
         pub(crate) timeouts: Timeouts,
-        /// The rule's retry settings. This field and the next are experimental, and are only reported.
+        /// The rule's retry settings. They are experimental in Gateway API, and shoal reports them without applying them.
         pub(crate) retry: Option<Value>,
+        /// The rule's session persistence settings. They are experimental in Gateway API, and shoal reports them without applying them.
         pub(crate) session_persistence: Option<Value>,
     }
 

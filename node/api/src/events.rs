@@ -1,4 +1,4 @@
-//! Requests and replies about events.
+//! The admin API's request and response types for the event log.
 
 use super::SilentMember;
 use schemars::JsonSchema;
@@ -73,7 +73,7 @@ pub struct ClusterEvents {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ClusterEvent {
-    /// The ids of the reports, in the order of `nodes`.
+    /// The id under which each node has reported this event, in the order of `nodes`.
     pub ids: Vec<String>,
     pub nodes: Vec<String>,
     #[serde(flatten)]

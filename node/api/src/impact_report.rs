@@ -21,11 +21,12 @@ const COUNTED_CLIENTS_MAX: usize = 20;
 /// The most changes that an impact report lists as not judged. One more is kept, to show that there are others.
 const UNJUDGED_MAX: usize = 8;
 
-/// The most routes with a forecast in an impact report, and the most sets of statuses for each.
+/// The most routes for which the impact report of a configuration change predicts response statuses.
 const ROUTES_MAX: usize = 500;
+/// The most distinct sets of new response statuses that an impact report predicts for one route.
 const STATUS_SETS_MAX: usize = 16;
 
-/// Longest text in a finding, in characters.
+/// The longest text in a finding of the report on a configuration change's impact, in characters.
 const TEXT_MAX: usize = 160;
 
 /// What a draft configuration would do with one sampled request.
@@ -37,7 +38,7 @@ pub struct JudgedRequest {
     pub example: ExampleRequest,
     /// What would change for the request, each finding with its detail. Empty if nothing changes.
     pub findings: Vec<(FindingKind, String)>,
-    /// For each finding, by its detail: a description of what the caller does to cause it.
+    /// For each predicted effect of a configuration change on the request: its detail text, and what the caller does to cause it.
     pub habits: Vec<(String, String)>,
     pub new_statuses: NewStatuses,
     /// The draft configuration's routes that the request may go to, each with the statuses that would be new there.
@@ -74,8 +75,8 @@ impl ImpactReport {
         Self { nodes_without_sample: 1, ..Self::default() }
     }
 
-    /// Adapts the impact report of an older node. Releases before 0.4.0 list foretold statuses together with those that may come of what
-    /// they cannot judge.
+    /// Adapts an older node's report on the impact of a configuration change. Releases before 0.4.0 list predicted response statuses
+    /// together with those that may result from changes that they cannot evaluate.
     pub fn of_earlier_release(mut self) -> Self {
         if self.findings.iter().all(|finding| finding.kind != FindingKind::NotJudged) {
             let forecasts = self.routes.values_mut().chain([&mut self.all]);
@@ -95,7 +96,7 @@ impl ImpactReport {
         }
     }
 
-    /// Adds the impact report of another node.
+    /// Adds another node's report on how a configuration change would affect recent requests.
     pub fn merge(&mut self, other: Self) {
         self.oldest_s = self.oldest_s.max(other.oldest_s);
         self.nodes_without_sample = self.nodes_without_sample.saturating_add(other.nodes_without_sample);

@@ -56,7 +56,7 @@ pub struct SilentMember {
     pub why: String,
 }
 
-/// The same page of each member.
+/// The responses of the cluster members to the same admin API request.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "{T}ByMember")]
 pub struct ByMember<T> {
@@ -81,7 +81,7 @@ pub struct ErrorReply {
     pub request_id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u64>,
-    /// The errors and warnings of a draft.
+    /// The errors and warnings of a draft configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<DraftProblem>,
 }
@@ -96,9 +96,9 @@ pub struct DraftProblem {
     pub message: String,
     /// How to correct the problem.
     pub help: Option<String>,
-    /// The document with the problem. Null for a place that is in no document.
+    /// The configuration document with the problem. Null if the problem's location is not in such a document.
     pub document: Option<String>,
-    /// The path within the document.
+    /// The path of the file with the problem, within its configuration document.
     pub file: Option<String>,
     /// The line of the problem. Lines and columns count from 1.
     pub line: u32,

@@ -1,4 +1,4 @@
-//! Requests and replies about limits.
+//! The admin API's request and response types for rate limits, quotas and concurrency limits.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -36,9 +36,9 @@ pub struct LimitReport {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LimitStrictness {
-    /// `region` or `cluster`.
+    /// The scope in which one member decides all requests for a key of a strict rate limit: `region` or `cluster`.
     pub within: String,
-    /// The longest time that a request waits for the decision, such as `5ms`.
+    /// The longest time that a request waits for another member's rate limit decision, such as `5ms`.
     pub wait: String,
 }
 
@@ -65,7 +65,7 @@ pub struct LimitWorstCase {
     pub regions_apart: String,
     /// The most that the limit admits once the regions take each other for dead.
     pub regions_lost: String,
-    /// The most that the limit admits while no node reaches another.
+    /// The most that the limit admits for one key while a network partition isolates every node.
     pub nodes_apart: String,
     /// The requests that all nodes together admit at once.
     pub burst: u64,
@@ -77,7 +77,7 @@ pub struct LimitWorstCase {
 pub struct RefusedLimitKey {
     /// One value for each part of the limit's key, with secrets hidden.
     pub key: Vec<String>,
-    /// The most times that the key may have been refused.
+    /// An upper bound on the number of refused requests with this rate limit key.
     pub refused: u64,
     pub at_least: u64,
 }
@@ -94,7 +94,7 @@ pub struct LimitKeyToReset {
 pub struct LimitKeyReset {
     /// Whether the key was reset. False if the store that counts the limit does not answer.
     pub reset: bool,
-    /// The members that did not confirm. They reset the key once they are reachable again.
+    /// The members that did not confirm the reset of the rate limit key. They reset the key once they are reachable again.
     pub unheard: Vec<String>,
 }
 
@@ -104,7 +104,7 @@ pub struct LimitKeyReset {
 pub struct LimitKeyStatus {
     pub limit: String,
     pub key: Vec<String>,
-    /// The key as usage and the list of refused keys have it. Only for limits that Envoy asks about.
+    /// The rate limit key as usage reports and the list of refused keys show it. Only for limits of the rate limit service for Envoy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shown_as: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -120,12 +120,12 @@ pub struct LimitKeyStatus {
     pub backend: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub strict: Option<Option<LimitStrictness>>,
-    /// What is left of `burst`, according to this node or the key's owner, whichever has less.
+    /// What is left of `burst`, according to this node or the node that owns the rate limit key, whichever has less.
     pub remaining: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reset_s: Option<f64>,
     pub here: LimitKeyAtNode,
-    /// What the key's owner has counted for the cluster. Null if the nodes do not count together.
+    /// What the node that owns the rate limit key has counted for the cluster. Null if the nodes do not count together.
     pub cluster: Option<LimitKeyAccount>,
 }
 
@@ -137,14 +137,14 @@ pub struct LimitKeyAtNode {
     pub region: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admitted: Option<u64>,
-    /// The requests for the key, admitted or not. Null for a quota, whose refusals are not counted per window.
+    /// The requests for the rate limit key at this node, admitted or not. Null for a quota, whose refusals are not counted per window.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub asked: Option<Option<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<Option<LimitLease>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub in_flight: Option<u32>,
-    /// The requests that this node may have in flight.
+    /// This node's share of the concurrency limit: the requests that it may have in flight.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share: Option<u32>,
 }
@@ -161,21 +161,22 @@ pub struct LimitLease {
     pub portion: Option<f32>,
 }
 
-/// What the owner of a key has counted for the cluster. The fields depend on whether the limit is a rate, a quota, or on requests at once.
+/// The cluster-wide usage of a limit's key, as counted by the node that owns the key. The fields depend on whether the limit is a rate
+/// limit, a quota or a concurrency limit.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LimitKeyAccount {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// Why the key's owner has reported no numbers.
+    /// Why the node that owns the rate limit key has reported no usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unknown: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admitted: Option<u64>,
-    /// The most that may have been admitted and is not reported yet.
+    /// An upper bound on the usage that nodes have admitted but not yet reported to the node that owns the limit's key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub may_exceed_by: Option<u64>,
-    /// True if the owner keeps no account of the key at the moment.
+    /// True if the node that owns the rate limit key tracks no usage for it at the moment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle: Option<bool>,
     /// The nodes that have used the quota, or that have requests in flight.
@@ -183,7 +184,7 @@ pub struct LimitKeyAccount {
     pub nodes: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub in_flight: Option<u64>,
-    /// Whether the key's owner divides the concurrency limit among the nodes.
+    /// Whether the node that owns the limit's key divides the concurrency limit among the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub divided: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -193,13 +194,13 @@ pub struct LimitKeyAccount {
     /// Tokens in the bucket; negative if it is in debt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub level: Option<f64>,
-    /// Whether the key's owner restricts the nodes by leases, which are their shares of the rate.
+    /// Whether the node that owns the rate limit key restricts the nodes by leases, which are their shares of the rate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub saturated: Option<bool>,
     /// Whether a region cannot be reached.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partitioned: Option<bool>,
-    /// The seconds since the key's owner began to count this key.
+    /// The seconds since the node that owns the rate limit key began to count its usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since_s: Option<f64>,
 }
@@ -209,9 +210,9 @@ pub struct LimitKeyAccount {
 pub struct LimitKeyInOwnRegion {
     pub admitted: u64,
     pub asked_per_s: u64,
-    /// The nodes of the region that get requests for the key.
+    /// How many nodes of the region get requests with this rate limit key.
     pub nodes: usize,
-    /// The region's part of the rate, from 0 to 1.
+    /// The region's share of the rate that the limit allows, from 0 to 1.
     pub share: f64,
 }
 

@@ -1,4 +1,4 @@
-//! Requests and replies about the members of the cluster.
+//! The admin API's request and response types for cluster members.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -65,7 +65,7 @@ pub struct SeenMembers {
     pub by: String,
     /// `alive` or `gone` for each member that has not left, and for the node itself.
     pub sees: BTreeMap<String, String>,
-    /// The generation of each member that is alive.
+    /// The generation of each live cluster member: a number that grows with each start of that member.
     pub generations: BTreeMap<String, u64>,
 }
 
@@ -73,7 +73,7 @@ pub struct SeenMembers {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct MemberViews {
-    /// The node that has collected the views. `region` is its region.
+    /// The node that has collected each member's view of the cluster membership. `region` is its region.
     pub by: String,
     pub region: String,
     /// All members that have not left.

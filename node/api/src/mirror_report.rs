@@ -1,4 +1,5 @@
-//! What has become of the copies for a mirror, and where its answers differ. Each node makes a report, and the reports are added up.
+//! Reports the outcomes of mirrored requests, and where the mirror's responses differ from those of the route's own service. Each node
+//! makes a report, and the reports are added up.
 //!
 //! This module also decides which differences are noise.
 
@@ -8,9 +9,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-/// The most response differences that the report on a mirror lists; `CLIENTS_MAX` is the most clients of each. Those with the most requests
-/// are kept.
+/// The most response differences that the report on a traffic mirror lists. Those with the most requests are kept.
 const DIFFERENCES_MAX: usize = 200;
+/// The most clients that the report on a traffic mirror lists for each response difference. Those with the most requests are kept.
 const CLIENTS_MAX: usize = 10;
 
 /// A difference in a mirror's responses is noise if the route's own service, asked again, shows it in at least one of this many checks.

@@ -1,4 +1,4 @@
-//! Requests and replies about mirrors.
+//! The admin API's request and response types for traffic mirroring.
 
 use super::SilentMember;
 use schemars::JsonSchema;
@@ -27,7 +27,7 @@ pub struct MirrorReport {
     pub copies: BTreeMap<String, u64>,
     /// The differences between the responses of the service and the mirror. Noise comes last.
     pub differences: Vec<DifferenceReport>,
-    /// The number of differences that are not listed.
+    /// The number of differences between the service's and the mirror's responses that are not listed.
     pub left_out: u64,
 }
 
@@ -41,7 +41,7 @@ pub struct DifferenceReport {
     pub path: String,
     pub difference: String,
     pub requests: u64,
-    /// The seconds since the difference was last seen.
+    /// The seconds since this difference between the service's and the mirror's responses was last seen.
     pub last_s: u64,
     /// Requests by client.
     pub clients: BTreeMap<String, u64>,

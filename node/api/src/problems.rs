@@ -1,4 +1,4 @@
-//! Replies about the list of problems.
+//! The admin API's response types for the operational problems that nodes report.
 
 use super::SilentMember;
 use schemars::JsonSchema;
@@ -50,9 +50,9 @@ pub struct NodeProblem {
 #[serde(default)]
 pub struct Finding {
     pub level: Severity,
-    /// The title and the first subjects.
+    /// The heading for this kind of problem, and the first of the affected services, nodes or the like.
     pub text: String,
-    /// For each of these subjects: where, since when, and why.
+    /// For each affected service, node or the like that `text` names: where the problem occurs, since when, and why.
     pub details: Vec<String>,
     /// The command that tells more, without the program's name.
     pub next: String,

@@ -1,4 +1,4 @@
-//! Requests and replies about queues.
+//! The admin API's request and response types for message queues.
 
 use super::SilentMember;
 use schemars::JsonSchema;
@@ -107,20 +107,20 @@ pub struct MemberQueueResult {
     pub result: QueueOrderResult,
 }
 
-/// One node's result of a queue order. Members answer each other with this.
+/// One node's result of an admin command on a message queue. Cluster members also send it to each other.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct QueueOrderResult {
-    /// The number of messages that the order has dealt with, or of all dead letters if these are listed.
+    /// The number of messages that the admin command has dealt with, or of all dead letters if these are listed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub count: Option<u64>,
     /// The first dead letters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead: Option<Vec<DeadLetter>>,
-    /// Why the order has failed.
+    /// Why the admin command on the queue has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Whether the node is still at work on the order.
+    /// Whether the node is still running the admin command on the queue.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub running: bool,
 }

@@ -1,4 +1,4 @@
-//! Requests and replies about recent requests.
+//! The admin API's types for searching the recent requests that nodes keep in memory.
 
 use super::SilentMember;
 use schemars::JsonSchema;
@@ -14,7 +14,7 @@ pub struct FoundRequests {
     pub items: Vec<RecentRequest>,
     /// Whether older requests match, too.
     pub more: bool,
-    /// The kinds of which older requests were dropped for lack of room.
+    /// The kinds of request, such as `failed` or `slow`, whose older entries were dropped from memory for lack of room.
     pub forgotten: Vec<String>,
     /// The time of the oldest request that is remembered, whether it matches or not.
     pub oldest: Option<String>,
@@ -90,7 +90,7 @@ pub struct RecentRequest {
     /// Why a body or a parameter was refused, or would be outside shadow mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body_problem: Option<String>,
-    /// The place of a condition that was false or failed.
+    /// The location in the configuration of a condition that was false or failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -147,7 +147,8 @@ pub struct RecentRequest {
     pub attempt: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<String>,
-    /// Pairs of a topic and a sentence, if all members were asked for an `id`. An empty topic continues the one before.
+    /// What happened to the request, as pairs of a topic and a sentence. Only if all members were searched for a request `id`. An empty
+    /// topic continues the one before.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub story: Vec<[String; 2]>,
     /// Further fields of the access log, which a member of a later release may have.
@@ -160,7 +161,7 @@ pub struct RecentRequest {
 #[serde(default)]
 pub struct RequestAttempt {
     pub upstream: String,
-    /// Such as `answered`, `refused` or `timeout`.
+    /// How the attempt at the endpoint ended, such as `answered`, `refused` or `timeout`.
     pub outcome: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,

@@ -1,4 +1,4 @@
-//! Requests and replies about traffic and overload.
+//! The admin API's request and response types for traffic statistics and overload.
 
 use super::SilentMember;
 use schemars::JsonSchema;
@@ -39,7 +39,7 @@ pub struct NodeOverview {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OverviewTraffic {
-    /// The time in which these responses were counted; 0 if the page was not asked for lately.
+    /// The time in which these responses were counted; 0 if the node's overview was not requested recently.
     pub for_ms: u64,
     /// The upper limits of the buckets of `durations`, in milliseconds.
     pub bounds_ms: Vec<u64>,
@@ -52,7 +52,7 @@ pub struct OverviewTraffic {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OverviewLimits {
-    /// The time in which these requests were counted; 0 if the page was not asked for lately.
+    /// The time in which these requests were counted; 0 if the node's overview was not requested recently.
     pub for_ms: u64,
     /// Limits that refuse come first, then the busiest.
     pub items: Vec<OverviewLimit>,

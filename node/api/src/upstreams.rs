@@ -1,4 +1,4 @@
-//! Requests and replies about services and their endpoints.
+//! The admin API's request and response types for services and their endpoints.
 
 use super::SilentMember;
 use schemars::JsonSchema;
@@ -62,14 +62,14 @@ pub struct ProbeCounts {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum UpstreamCredentialsReport {
-    /// A fixed value in this header.
+    /// The node authenticates to the endpoints with a fixed value in this header.
     Fixed {
         header: String,
     },
     Token(UpstreamToken),
 }
 
-/// A token that the node fetches and renews.
+/// The status of the access token that the node fetches, renews and sends to a service's endpoints.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UpstreamToken {
@@ -78,7 +78,7 @@ pub struct UpstreamToken {
     pub token: String,
     pub age_ms: Option<u64>,
     pub ends_in_ms: Option<u64>,
-    /// The time until the next token is fetched.
+    /// The time until the next access token for the service's endpoints is fetched.
     pub fetched_in_ms: u64,
     pub last_error: Option<UpstreamFailure>,
 }
@@ -106,7 +106,7 @@ pub struct OverloadReport {
     pub text: Option<String>,
 }
 
-/// The latest overload, with the figures at its highest latency.
+/// A service's latest period of overload, with the figures at its highest latency.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OverloadEpisode {
@@ -139,7 +139,7 @@ pub struct OverloadLimit {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UpstreamLevel {
-    /// The number of the level, from 1.
+    /// The rank, from 1, of this group of endpoints with the same priority and distance.
     pub level: usize,
     pub priority: u16,
     /// `zone`, `region` or `elsewhere`.
@@ -192,10 +192,10 @@ pub struct UpstreamEndpoint {
     /// Whether any request or probe has ended. Before that, `healthy` is only assumed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checked: Option<bool>,
-    /// How long the verdict has not changed; absent if it never has.
+    /// How long the endpoint's health state (`verdict`) has not changed; absent if it never has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub for_ms: Option<u64>,
-    /// What has led to the verdict, such as `consecutive_5xx`, `probes` or `drain_by_hand`.
+    /// What has led to the endpoint's health state (`verdict`), such as `consecutive_5xx`, `probes` or `drain_by_hand`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
     /// The time until the endpoint gets requests again.
@@ -265,13 +265,15 @@ pub struct DrainReport {
     pub service: String,
     pub endpoint: String,
     pub draining: bool,
-    /// Whether the order has changed anything at a node of `confirmed`.
+    /// Whether the command to drain the endpoint, or to end its drain, has changed anything at a node of `confirmed`.
     pub changed: bool,
     /// Requests that the nodes of `confirmed` have in flight to the endpoint.
     pub active_requests: u64,
-    /// The nodes that have taken the order, this one first. With `all_nodes`, also members that lack the endpoint.
+    /// The nodes that have accepted the command to begin or end the endpoint's drain, this one first. With `all_nodes`, also members that
+    /// lack the endpoint.
     pub confirmed: Vec<String>,
-    /// With `all_nodes`: members that have refused the order or not answered. They do not get it later.
+    /// With `all_nodes`: members that have refused the command to begin or end the endpoint's drain, or have not answered. They do not get
+    /// it later.
     pub unconfirmed: Vec<SilentMember>,
     /// Without `all_nodes`: the other members that have the endpoint.
     pub others: Vec<EndpointAtMember>,

@@ -1,4 +1,4 @@
-//! Requests and replies about usage and versions.
+//! The admin API's request and response types for usage reports and the use of API versions.
 
 use super::SilentMember;
 use schemars::JsonSchema;
@@ -15,7 +15,7 @@ pub struct UsageTable {
     /// Whether rows have latencies, which are not counted by client.
     pub has_latency: bool,
     pub items: Vec<UsageTableRow>,
-    /// The sums of all rows. Only with `top`.
+    /// The sums of all rows of the usage report. Only if the query asks for a ranking with `top`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub total: Option<UsageTotal>,
     /// Why counts may be missing or wrong.
@@ -81,7 +81,8 @@ pub struct UsageLatency {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UsageGap {
-    /// `expired`, `widened`, `dropped`, `unfinished`, `unreadable`, `lost`, `clock`, `restored`, `unheard` or `off`.
+    /// Why usage counts may be missing or wrong: `expired`, `widened`, `dropped`, `unfinished`, `unreadable`, `lost`, `clock`, `restored`,
+    /// `unheard` or `off`.
     pub kind: String,
     pub node: Option<String>,
     pub time: String,

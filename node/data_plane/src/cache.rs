@@ -131,12 +131,13 @@ impl ResponseCache {
         StoredBody { bytes: self.store.lent.keep(bytes), id: self.world.random_u64() }
     }
 
-    /// Returns when one of the tags was last purged, even softly. Only responses whose fetch began later are unaffected.
+    /// Returns when one of the cache tags was last purged, even softly (marked stale). Only responses whose fetch began later are
+    /// unaffected.
     pub(crate) fn last_purge(&self, tags: &[Tag]) -> Instant {
         self.purge_times.last(tags)
     }
 
-    /// Whether one of the tags was purged, if only softly, at this time or later.
+    /// Whether one of the cache tags was purged, if only softly (marked stale), at this time or later.
     pub(crate) fn is_purged(&self, tags: &[Tag], since: Instant) -> bool {
         self.purge_times.is_purged(tags, since) || self.purge_times.softly_purged(tags, since).is_some()
     }

@@ -1,4 +1,5 @@
-//! A report for the terminal. Numbers that come from a share of the requests are rounded, and marked with "about".
+//! Formats the report on a configuration change's impact for the terminal. Numbers that are estimated from a sample of the requests are
+//! rounded, and marked with "about".
 
 use super::{ExampleRequest, Finding, FindingKind, ImpactReport, RequestCount, UNJUDGED_MAX, clipped};
 

@@ -1,4 +1,4 @@
-//! Finds where two answers to the same request differ. Nothing that it returns has a value of either.
+//! Finds where two responses to the same mirrored request differ. Nothing that it returns contains a value from either.
 
 pub(crate) mod names;
 pub(crate) mod tally;
@@ -14,14 +14,15 @@ use config::{BodyFormat, JsonEdits, JsonPath, JsonStep};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The largest body that is copied or compared, also unpacked.
+/// The largest body that is copied or compared for traffic mirroring, in bytes, also after decompression.
 pub(crate) const BODY_MAX: usize = 1 << 20;
 
 /// JSON with more values is compared byte for byte.
 const VALUES_MAX: usize = 100_000;
 
-/// The most differences that are recorded between a response and its mirror's, and the most steps of a JSON path in one.
+/// The most differences that are recorded between a response and its mirror's.
 const DIFFERENCES_MAX: usize = 50;
+/// The most segments that are kept of the JSON path at which a response and its mirror's differ.
 const STEPS_MAX: usize = 12;
 
 /// A response as it was captured for comparison with a mirror's.
@@ -35,7 +36,7 @@ pub(crate) struct Answer {
     pub(crate) body: Option<Bytes>,
 }
 
-/// An answer as it is compared.
+/// A response of a service or its mirror, decompressed and parsed for comparison.
 pub(crate) struct ReadAnswer {
     pub(crate) status: u16,
     call_status: Option<u32>,

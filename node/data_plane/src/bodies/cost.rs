@@ -48,7 +48,7 @@ pub(crate) struct RequestEnd {
     pub(crate) is_abandoned: bool,
     pub(crate) is_failed_call: bool,
     pub(crate) bytes_in: u64,
-    /// A hash of the path, if the request only reads.
+    /// A hash of the request's path, if its method is safe, such as GET. It identifies an LLM background job whose response has no id.
     pub(crate) read_path: Option<u64>,
 }
 

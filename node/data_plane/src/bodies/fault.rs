@@ -29,14 +29,14 @@ pub enum BodyFault {
     NoMemory,
 }
 
-/// A place that does not fit its schema.
+/// A schema violation in a body or a parameter, with its location.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "BodyViolation")]
 pub struct Violation {
     /// `body`, `path`, `query`, `header` or `cookie`.
     #[serde(rename = "in")]
     pub part: String,
-    /// A JSON Pointer. That of a parameter begins with its name.
+    /// The JSON Pointer to the value that violates the schema. That of a parameter begins with its name.
     pub pointer: String,
     pub detail: String,
 }

@@ -7,7 +7,7 @@ use super::{
 use config::{ApiForm, BodySchema, SchemaViolation};
 use memchr::memmem;
 
-/// The most headers of one part.
+/// The most headers of one part of a multipart form.
 const PART_HEADERS_MAX: usize = 8;
 
 /// The fields of a form, as names and values.

@@ -13,7 +13,7 @@ pub enum JsonError {
     Duplicate(usize),
     /// The result of an edit is too large.
     TooLarge,
-    /// There is no value to unwrap.
+    /// The JSON body has no value at the path that an `unwrap` edit is to extract.
     Missing,
 }
 

@@ -17,7 +17,7 @@ pub(super) enum Reading {
 
 #[derive(Clone, Copy)]
 pub(super) struct Typing {
-    /// Whether a value that may be a string or another type becomes the other type.
+    /// Whether a parameter or form value, such as `5`, is converted if its schema allows both a string and another type.
     pub(super) is_typed: bool,
     /// Whether values may be written as HTML forms send them: a boolean as a checkbox's value, and a number as `.5`.
     pub(super) is_lenient: bool,

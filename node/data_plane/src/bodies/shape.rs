@@ -47,8 +47,8 @@ pub fn of_json(value: &Value, salt: u64) -> Shape {
     }
 }
 
-/// Returns the shape of a form. `None` if the form can be read as objects with different fields: an empty one may count as absent, and a
-/// name may be a path.
+/// Returns the structure of a form body: its hashed field names, without values. `None` if that is ambiguous, because an empty field may
+/// count as absent, and a name may be a path to a nested field.
 fn of_form(fields: &form::FormFields, salt: u64) -> Option<Shape> {
     let is_plain = fields.iter().all(|(name, value)| !value.is_empty() && !name.contains(['[', '.']));
     is_plain.then(|| Shape::Object(in_order(fields.iter().map(|(name, _)| (FieldHash::of(name, salt), Shape::Any)))))

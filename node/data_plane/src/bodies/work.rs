@@ -33,9 +33,9 @@ const ALL_VIOLATIONS_UP_TO: usize = 2000;
 /// The largest body, in bytes, that is checked and changed on the request's worker thread, which takes less than a millisecond.
 const QUICK_SIZE_MAX: usize = 32 << 10;
 
-/// The execution budgets (fuel) of a body template: first on the worker thread, then on another thread with more memory each time. A unit
-/// may take 64 bytes.
+/// The execution budget (fuel) of a body template on the request's worker thread. A unit may take 64 bytes of memory.
 const QUICK_FUEL: u64 = 20_000;
+/// The execution budgets (fuel) of a body template on another thread. They are tried in order, with more memory reserved each time.
 const FUEL: [u64; 2] = [200_000, 1_000_000];
 
 /// The size limit of a transformed body, as a multiple of the limit for the original body.
@@ -77,7 +77,7 @@ pub(crate) enum BodyReading {
 pub(crate) struct BodyWork {
     pub(crate) rules: BodyRules,
     pub(crate) body: Bytes,
-    /// The JSON for each path of each `set`, in their order.
+    /// The JSON values that the `set` edits write into the body: one for each path of each edit, in order.
     pub(crate) set_values: Vec<Option<String>>,
     /// What templates read beside the body.
     pub(crate) variables: Vec<(String, Value)>,
@@ -254,7 +254,7 @@ impl BodyWork {
         Ok(self.memory.reserve_for_body(bytes.capacity(), bytes.len()).ok_or(BodyFault::NoMemory)?.hold(bytes))
     }
 
-    /// Reserves memory for the values of a body.
+    /// Reserves memory for the parsed JSON values of a body.
     fn room_for(&self, content: &Content, values: usize) -> Result<ReservedMemory, BodyFault> {
         if values > VALUES_MAX {
             return Err(BodyFault::TooManyValues);
@@ -303,7 +303,7 @@ impl BodyWork {
         }
     }
 
-    /// Applies one step to a body. Returns the new body, with its type if that is new. `None` if nothing has changed.
+    /// Applies one transformation to a body. Returns the new body, with its content type if that is new. `None` if nothing has changed.
     fn change(
         &self,
         step: &BodyStep,

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 pub(crate) enum BodyPiece {
     Data(Bytes),
     Trailers(HeaderMap),
-    /// A marker that the reader drops when it has read all earlier pieces.
+    /// A marker between the chunks of a streamed body. The receiving request drops it to signal that it has read all earlier chunks.
     Mark(oneshot::Sender<()>),
     End,
 }
@@ -22,7 +22,8 @@ pub(crate) trait BodyReader: Send {
 
 pub(crate) struct ComingBody {
     pub(crate) length: Option<u64>,
-    /// The pieces received so far, and their readers. `None` once the fetch has taken the readers.
+    /// The body chunks received so far, and the waiting requests that read them. `None` once the upstream fetch has taken over those
+    /// readers.
     state: Mutex<Option<Begun>>,
 }
 
@@ -43,7 +44,8 @@ impl ComingBody {
         begun.pieces.push(data.clone());
     }
 
-    /// Adds a reader and sends it the pieces received so far. Returns `false` if the fetch has already taken the readers.
+    /// Adds a waiting request as a reader of the body, and sends it the chunks received so far. Returns `false` if the upstream fetch has
+    /// already taken over the readers.
     pub(crate) fn join(&self, reader: Box<dyn BodyReader>) -> bool {
         let Some(begun) = &mut *self.state() else { return false };
         for data in begun.pieces.iter() {

@@ -1,4 +1,5 @@
-//! Lets one request fetch a response while others of its key wait, and remembers for which keys waiting is of no use.
+//! Collapses cache misses: one request fetches a response while others with the same cache key wait. Also remembers for which keys waiting
+//! is of no use.
 
 use super::{
     coming_body::ComingBody,
@@ -16,20 +17,21 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The most keys whose last fetch is remembered.
+/// The most cache keys for which the failure of the last upstream fetch is remembered.
 const REMEMBERED_MAX: usize = 8192;
 
 /// After a request has waited this long for a fetch, a second fetch begins. All waiting requests get the first response.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(5);
 
-/// The key by which requests share a fetch. Requests with credentials may not get what others do, and so wait separately.
+/// The key by which concurrent cache misses share one upstream fetch. Requests with credentials may not get what others do, and so wait
+/// separately.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FetchKey {
     pub(crate) key: CacheKey,
     pub(crate) needs_public: bool,
 }
 
-/// How a fetch has ended without a response for others.
+/// Why the upstream fetch for a cache miss has produced no response that the waiting requests can use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FetchFailure {
     /// The response cannot be shared. Has the reason if the response was fetched here and is not stored at all.
@@ -41,13 +43,13 @@ pub(crate) enum FetchFailure {
 
 pub(crate) struct Fetches {
     running: Mutex<BTreeMap<CacheKey, RunningFetch>>,
-    /// The last failure of each key's fetch, with the time until which it is remembered.
+    /// The last failure of each cache key's upstream fetch, with the time until which it is remembered.
     failures: KeyedCache<(FetchFailure, Instant), UnitWeighter>,
 }
 
 struct RunningFetch {
     began: Instant,
-    /// When the latest request to the endpoint began for this key.
+    /// When the latest request to the endpoint began for this cache key.
     last_began: Instant,
     progress: watch::Sender<FetchProgress>,
 }
@@ -60,7 +62,7 @@ pub(crate) struct FetchProgress {
     pub(crate) failure: Option<FetchFailure>,
 }
 
-/// A response for the requests that wait for a fetch. It may never get into the store.
+/// A response for the requests that wait for the same upstream fetch after a cache miss. It may never be stored in the cache.
 #[derive(Clone)]
 pub(crate) struct Offer {
     pub(crate) response: Arc<StoredResponse>,
@@ -79,7 +81,8 @@ pub(crate) struct FetchLead {
     key: CacheKey,
     progress: watch::Sender<FetchProgress>,
     pub(crate) began: Instant,
-    /// Whether this is a second fetch for the key that has offered nothing yet. Its end then leaves the requests waiting for the first.
+    /// Whether this is an extra fetch for a cache key whose first fetch has stalled, and has no response to share yet. If it ends, the
+    /// requests keep waiting for the first.
     is_spare: bool,
 }
 
@@ -92,7 +95,8 @@ impl FetchKey {
 }
 
 impl FetchFailure {
-    /// How long this failure is remembered for its key. Each further failure restarts the time, and a stored response ends it.
+    /// How long this failure of an upstream fetch is remembered for its cache key. Each further failure restarts the time, and a stored
+    /// response ends it.
     pub(crate) fn remembered_for(self) -> Duration {
         Duration::from_secs(if matches!(self, Self::Unstorable(_)) { 120 } else { 2 })
     }
@@ -105,7 +109,7 @@ impl Default for Fetches {
 }
 
 impl Fetches {
-    /// Joins the running fetch of a key, or starts one. A fetch that began before `newer_than` is too old to be joined.
+    /// Joins the running upstream fetch for a cache key, or starts one. A fetch that began before `newer_than` is too old to be joined.
     pub(crate) fn join(self: &Arc<Self>, key: FetchKey, newer_than: Instant, now: Instant) -> Turn {
         let mut running = self.running();
         let key = key.number();
@@ -117,7 +121,8 @@ impl Fetches {
         Turn::Fetch(FetchLead { fetches: self.clone(), key, progress, began: now, is_spare: false })
     }
 
-    /// Starts a spare fetch for a key whose fetch stalls, unless one began recently. The pauses between spare fetches double.
+    /// Starts an extra upstream fetch for a cache key whose fetch stalls, unless one began recently. The pauses between extra fetches
+    /// double.
     pub(crate) fn help(self: &Arc<Self>, key: FetchKey, now: Instant) -> Option<FetchLead> {
         let mut running = self.running();
         let key = key.number();
@@ -126,12 +131,12 @@ impl Fetches {
         Some(FetchLead { fetches: self.clone(), key, progress: fetch.progress.clone(), began: now, is_spare: true })
     }
 
-    /// Returns how the last fetch of this key failed, if the failure is still remembered.
+    /// Returns how the last upstream fetch for this cache key failed, if the failure is still remembered.
     pub(crate) fn last_failure(&self, key: FetchKey, now: Instant) -> Option<FetchFailure> {
         self.failures.get(&key.number()).filter(|(_, until)| now < *until).map(|(failure, _)| failure)
     }
 
-    /// Remembers how a fetch has ended, and tells those that wait for it.
+    /// Remembers how the upstream fetch for a cache key has ended, and tells the requests that wait for it.
     pub(crate) fn end(&self, key: FetchKey, lead: Option<FetchLead>, failure: Option<FetchFailure>, now: Instant) {
         match failure {
             Some(failure) => self.failures.insert(key.number(), (failure, now + failure.remembered_for())),

@@ -39,8 +39,8 @@ impl CacheSecret {
         Self { hash, cookies: hash, encryption: std::array::from_fn(|at| encryption.as_ref()[at]) }
     }
 
-    /// Returns this secret with a cookie key derived from `stored`, for a node without a cluster. Its cookies have to outlast a restart;
-    /// its cache keys must not, because its purges do not.
+    /// Returns this cache secret with the hash key for load balancer cookies derived from `stored`, for a node without a cluster. Its
+    /// cookies have to outlast a restart; its cache keys must not, because its cache purges do not.
     pub fn with_cookies_from(&self, stored: &[u8]) -> Self {
         Self { cookies: Self::derive(stored).hash, ..*self }
     }
@@ -55,7 +55,7 @@ impl CacheSecret {
 }
 
 impl KeyWriter {
-    /// Returns a writer without a secret, for hashes that are the same in every cluster.
+    /// Returns a cache key hasher without a secret, for hashes that are the same in every cluster.
     pub(crate) fn without_secret() -> Self {
         Self(SipHasher13::new())
     }

@@ -59,7 +59,7 @@ macro_rules! words {
                 }
             }
 
-            /// Returns the explanation of this value for operators.
+            /// Returns the explanation of this cache outcome for operators.
             pub fn text(self) -> &'static str {
                 match self {
                     $(Self::$variant => $text),*

@@ -14,15 +14,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Bits of the bucket index in the tables of purges (8 MiB) and soft purges (1 MiB). Each is allocated when first needed.
+/// Bits of the bucket index in the table of cache purge times (8 MiB), which is allocated when first needed.
 const HARD_BITS: u32 = 16;
+/// Bits of the bucket index in the table of soft purges (1 MiB), which only make responses stale. It is allocated when first needed.
 const SOFT_BITS: u32 = 13;
 
 /// How many bits of a slot in the purge table identify the tag within its bucket. The others hold the purge time, and last for eight years.
 const MARK_BITS: u32 = 16;
 const TIME_MAX: u64 = u64::MAX >> MARK_BITS;
 
-/// The number of tags by which collisions are estimated: those of a usual response.
+/// The number of cache tags of a typical response, used to estimate how many responses are purged by hash collisions.
 const USUAL_TAGS: i32 = 4;
 
 pub(super) struct PurgeTimes {
@@ -56,20 +57,20 @@ impl PurgeTimes {
         Self { start, hard: table(HARD_BITS), soft: table(SOFT_BITS) }
     }
 
-    /// Records that the purges happened at `now`. Only one thread at a time may call this.
+    /// Records that the cache purges happened at `now`. Only one thread at a time may call this.
     pub(super) fn record(&self, purges: &[Purge], now: Instant) {
         for purge in purges {
             if purge.is_soft() { &self.soft } else { &self.hard }.record(Tag(purge.tag()), self.time(now));
         }
     }
 
-    /// Whether one of the tags was purged at this time or later.
+    /// Whether one of the cache tags was purged at this time or later.
     #[inline]
     pub(super) fn is_purged(&self, tags: &[Tag], since: Instant) -> bool {
         since < self.start || self.hard.last_since(tags, self.time(since)).is_some()
     }
 
-    /// When one of the tags was last purged softly, unless that was before this time.
+    /// When one of the cache tags was last purged softly (marked stale), unless that was before this time.
     #[inline]
     pub(super) fn softly_purged(&self, tags: &[Tag], since: Instant) -> Option<Instant> {
         self.soft.last_since(tags, self.time(since)).map(|time| self.instant(time))
@@ -115,7 +116,7 @@ impl TimeTable {
         slot.store(time.max(slot.load(SeqCst) >> MARK_BITS) << MARK_BITS | u64::from(mark), SeqCst);
     }
 
-    /// The time of the last purge of any of the tags, unless it is before `since`.
+    /// The time of the last purge of any of the cache tags, unless it is before `since`.
     #[inline]
     fn last_since(&self, tags: &[Tag], since: u64) -> Option<u64> {
         if self.latest.load(SeqCst) < since {
@@ -130,7 +131,7 @@ impl TimeTable {
         of_tags.max(Some(self.all.load(SeqCst))).filter(|time| *time >= since)
     }
 
-    /// Returns the index of a tag's bucket, and the bits that identify the tag within the bucket.
+    /// Returns the index of a cache tag's bucket in the table of purge times, and the bits that identify the tag within the bucket.
     fn place(&self, tag: Tag) -> (usize, u16) {
         let hash = tag.0.wrapping_mul(self.factor) >> (64 - self.bits - MARK_BITS);
         ((hash >> MARK_BITS) as usize, hash as u16)

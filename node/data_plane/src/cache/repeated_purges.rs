@@ -12,7 +12,7 @@ use std::{
 pub(super) const FIRST_AFTER: Duration = Duration::from_millis(250);
 const LAST_AFTER: Duration = Duration::from_secs(64);
 
-/// The most tags whose purges are repeated. Further tags are purged only once.
+/// The most cache tags that are purged repeatedly after a write request got no response. Further tags are purged only once.
 const TAGS_MAX: usize = 4096;
 
 /// For each cache tag, the time at which the write request ended, and the delay from then until the tag's next purge.

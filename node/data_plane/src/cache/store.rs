@@ -27,7 +27,8 @@ use std::{
 /// The most shards of the store. The number does not depend on the machine, which would make simulations differ.
 const SHARDS_MAX: u64 = 4;
 
-/// The share of a shard for items that were requested again. An item that does not fit into the rest evicts some of those.
+/// The share of a response cache shard for items that were requested more than once. An item that does not fit into the rest evicts some of
+/// those.
 const HOT_SHARE: f64 = 0.8;
 
 /// The bytes that quick_cache needs for an item and for remembering an evicted one, spare capacity included.
@@ -51,7 +52,8 @@ pub struct Store {
     body_max: AtomicUsize,
     /// The bytes of fetches under way, which may take an eighth of the memory.
     reserved: Arc<AtomicUsize>,
-    /// Evicted bodies that slow readers still hold. They take up to half of the room for items; beyond that, only small bodies are stored.
+    /// The bytes of evicted bodies that are still being sent to slow callers. They take up to half of the memory for cache entries; beyond
+    /// that, only small bodies are stored.
     pub(crate) lent: LentBytes,
 }
 
@@ -121,7 +123,7 @@ impl Store {
         memory / 4 * 3 - (memory / 4).min(16 << 20)
     }
 
-    /// Sets the capacity for items so that it leaves room for lent bytes, in steps of a sixteenth.
+    /// Sets the cache's capacity, in steps of a sixteenth, so that it leaves room for bodies that are still in use outside the cache.
     fn fit_items(&self) {
         let room = self.room_for_items();
         let step = (self.room_for_items() / 16).max(1);
@@ -207,7 +209,7 @@ impl Store {
         Reservation { reserved: self.reserved.clone(), bytes: 0, max: self.memory() / 8 }
     }
 
-    /// All items, with the bytes that each takes.
+    /// All entries of the response cache, with the bytes that each takes.
     pub fn items(&self) -> impl Iterator<Item = (Item, u64)> {
         self.items.iter().map(|(key, item)| (ItemWeight.weight(&key, &item), item)).map(|(bytes, item)| (item, bytes))
     }
@@ -229,7 +231,7 @@ impl Drop for Reservation {
     }
 }
 
-/// The key of the stored body with this id in one coding.
+/// Returns the cache key for the stored body with this id, compressed with `coding`.
 pub(crate) fn compressed_key(body: u64, coding: ContentCoding) -> CacheKey {
     u128::from(body) << 64 | u128::from(body ^ coding as u64)
 }

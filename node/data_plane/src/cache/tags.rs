@@ -6,13 +6,14 @@ use cluster::purges::Purge;
 use http::{HeaderMap, HeaderName, uri::Authority};
 use std::borrow::Cow;
 
-/// The most tags that an endpoint may give a response, or purge with one.
+/// The most cache tags that an endpoint may give a response.
 const ENDPOINT_TAGS_MAX: usize = 256;
 
-/// The most tags that a response can have: its endpoint's and as many of its route, each in four forms.
+/// The most cache tags that a response can have: those from its endpoint and as many from its route. Each has four forms: plain, and
+/// narrowed to the host, the configuration document, or both.
 pub(crate) const TAGS_MAX: usize = 8 * ENDPOINT_TAGS_MAX;
 
-/// The response headers that name tags: that of RFC 9875, and those that Fastly and Cloudflare read.
+/// The response headers that list cache tags: that of RFC 9875, and those that Fastly and Cloudflare read.
 const TAG_HEADERS: [HeaderName; 3] =
     [HeaderName::from_static("cache-groups"), HeaderName::from_static("surrogate-key"), HeaderName::from_static("cache-tag")];
 const INVALIDATION: HeaderName = HeaderName::from_static("cache-group-invalidation");
@@ -22,15 +23,15 @@ const INVALIDATION: HeaderName = HeaderName::from_static("cache-group-invalidati
 pub struct Tag(pub(crate) u64);
 
 impl Tag {
-    /// The tag that every response has.
+    /// The cache tag that every response has, so that purging it purges the whole cache.
     pub const ALL: Self = Self(0);
 
-    /// Returns the tag of a name. Percent escapes are decoded, because a path capture has them as the caller wrote them.
+    /// Returns the cache tag with this name. Percent escapes are decoded, because a path capture has them as the caller wrote them.
     pub fn named(name: impl AsRef<[u8]>) -> Self {
         Self::of(&[b"tag", &config::percent::decode(name.as_ref())])
     }
 
-    /// Returns this named tag narrowed to the responses of one host, of one document, or of both.
+    /// Returns this named cache tag narrowed to the responses of one host, of one configuration document, or of both.
     pub fn within(self, host: Option<&str>, document: Option<&str>) -> Self {
         if host.is_none() && document.is_none() {
             return self;
@@ -49,18 +50,19 @@ impl Tag {
         Self::of(&[b"route", id.as_bytes()])
     }
 
-    /// Returns the tag of a path with any query. An empty host stands for all hosts.
+    /// Returns the cache tag that purges a path with any query. An empty host stands for all hosts.
     pub(crate) fn path(host: &str, path: &str) -> Self {
         Self::of(&[b"path", host.as_bytes(), path.as_bytes()])
     }
 
-    /// Returns the tag of a URL. `query` is `None` for responses that several queries lead to, because their route changes the query.
+    /// Returns the cache tag that purges a URL. `query` is `None` for responses that several queries lead to, because their route changes
+    /// the query.
     fn url(host: &str, path: &str, query: Option<&str>) -> Self {
         let is_exact = [u8::from(query.is_some())];
         Self::of(&[b"url", host.as_bytes(), path.as_bytes(), &is_exact, query.unwrap_or_default().as_bytes()])
     }
 
-    /// The tags of the response to a URL. `query` is `None` if the route changes it.
+    /// Returns the cache tags by which a response can be purged by its path or URL. `query` is `None` if the route changes it.
     pub(crate) fn of_request<'a>(
         hosts: impl Iterator<Item = &'a str>,
         path: &'a str,
@@ -112,18 +114,19 @@ pub(crate) fn host_of(authority: impl AsRef<[u8]>) -> Option<String> {
     Some(Authority::try_from(authority.as_ref()).ok()?.host().trim_end_matches('.').to_ascii_lowercase())
 }
 
-/// The tags that an endpoint gives its response. `None` if there are too many.
+/// The cache tags that an endpoint gives its response. `None` if there are too many.
 pub(crate) fn of_response(headers: &HeaderMap) -> Option<Vec<Tag>> {
     let tags: Vec<_> = TAG_HEADERS.iter().flat_map(|name| listed(headers, name)).take(ENDPOINT_TAGS_MAX + 1).collect();
     (tags.len() <= ENDPOINT_TAGS_MAX).then_some(tags)
 }
 
-/// The tags that an endpoint purges with its response to a write. Only the size limit of the head limits their number.
+/// The cache tags that an endpoint purges with its response to a write request. Only the size limit of the response head limits their
+/// number.
 pub(crate) fn invalidated_by(headers: &HeaderMap) -> impl Iterator<Item = Tag> {
     listed(headers, &const { INVALIDATION })
 }
 
-/// Returns the tags that a header names. Names are separated by commas or spaces, and may be quoted.
+/// Returns the cache tags that a header names. Names are separated by commas or spaces, and may be quoted.
 fn listed<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = Tag> + use<'a> {
     headers.get_all(name).into_iter().flat_map(|line| names(line.as_bytes())).map(Tag::named)
 }

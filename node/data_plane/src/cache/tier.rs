@@ -31,20 +31,20 @@ pub(crate) struct TierQuestion {
     pub(crate) url_key: CacheKey,
     /// The earliest time at which the fetch of an acceptable cached response may have begun.
     pub(crate) newer_than: Instant,
-    /// How long the node waits for any answer from the cache tier.
+    /// How long the node waits for any answer from the region's shared cache (other nodes or Redis).
     pub(crate) wait: Duration,
     /// How long fetching the response may take, whether this node or another one fetches it.
     pub(crate) fetch_time: Duration,
 }
 
 pub(crate) enum TierAnswer {
-    /// The tier has no response, so the node fetches for itself.
+    /// The region's shared cache has no response, so the node fetches one from the endpoint for itself.
     Nothing,
-    /// The tier has not answered in time, so the node fetches for itself.
+    /// The region's shared cache has not answered in time, so the node fetches the response from the endpoint for itself.
     Failed,
     Unstorable,
     Found(SharedItem),
-    /// The node fetches for the region. Dropping the lease lets another node do that.
+    /// The node is to fetch the response from the endpoint for the region's shared cache. Dropping the lease lets another node do that.
     Fetch(Box<dyn TierLease>),
 }
 
@@ -58,7 +58,7 @@ pub(crate) enum SharedItem {
 }
 
 impl TierAnswer {
-    /// Returns the label of this answer in metrics.
+    /// Returns the metric label for this result of a lookup in the region's shared cache.
     pub(crate) fn as_str(&self) -> &'static str {
         match self {
             Self::Nothing | Self::Unstorable => "nothing",

@@ -19,7 +19,7 @@ pub(crate) fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
     (names.len() <= NAMES_MAX).then_some(names)
 }
 
-/// The key of the response for a request with these headers.
+/// Returns the cache key of the variant that a request selects by its values of the `Vary` headers in `names`.
 pub(crate) fn variant(mut writer: KeyWriter, key: CacheKey, names: &[HeaderName], request: &HeaderMap) -> CacheKey {
     if names.is_empty() {
         return key;

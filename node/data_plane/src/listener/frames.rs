@@ -222,9 +222,9 @@ pub fn goaway_enhance_your_calm(last_stream: u32) -> [u8; 17] {
 /// section 6).
 #[derive(Debug)]
 struct PseudoHeaderDetector {
-    /// The number of bytes of padding length and priority before the block.
+    /// The bytes still to skip before an HTTP/2 header block: the frame's padding length and priority fields.
     before: u8,
-    /// The part of the header block that the next byte belongs to.
+    /// The part of the HPACK header block that the next byte belongs to.
     name: HeaderBlockPart,
 }
 
@@ -243,7 +243,8 @@ impl PseudoHeaderDetector {
         Self { before, name: HeaderBlockPart::Field }
     }
 
-    /// Processes the next byte. Returns `None` until the result is known.
+    /// Processes the next byte of an HTTP/2 header block. Returns whether the block begins with a pseudo-header field, or `None` until that
+    /// is known.
     fn take(&mut self, byte: u8) -> Option<bool> {
         /// The static table begins with the pseudo-header fields; this is the last one.
         const PSEUDO_LAST: u8 = 14;

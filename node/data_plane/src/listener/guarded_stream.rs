@@ -24,8 +24,9 @@ use tokio::{
 /// The size of the buffer for bytes that are discarded.
 const DISCARD_BUFFER: usize = 2048;
 
-/// How long a connection that we have closed still reads and discards the caller's bytes. `LINGER_MAX` limits how many.
+/// How long a connection that we have closed still reads and discards the caller's bytes.
 const LINGER: Duration = Duration::from_secs(1);
+/// The most bytes that a connection that we have closed still reads and discards.
 const LINGER_MAX: usize = 4 * 1024 * 1024;
 
 /// While the node is out of memory, a connection is cut off after reading so many bytes without completing a request. Smaller requests are

@@ -29,8 +29,9 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// The initial flow-control windows of a stream and of a connection, in bytes.
+/// The initial flow-control window of an HTTP/2 stream, in bytes.
 const STREAM_WINDOW: u32 = 64 * 1024;
+/// The initial flow-control window of an HTTP/2 connection, in bytes.
 const CONNECTION_WINDOW: u32 = 1024 * 1024;
 
 /// Bytes that the codec may spend on bookkeeping for small frames before they are joined: enough for a full window in frames of 16 bytes.
@@ -39,9 +40,10 @@ const FRAMES_BUDGET: usize = 16 * 1024 * 1024;
 /// The number of streams that can use a full window at once after the connection's window has grown.
 const UPLOADS: u32 = 2;
 
-/// How long, and how many bytes, a caller may go on sending a body after its response, before the stream is reset. Some clients take a
-/// reset that arrives with the response for a broken connection.
+/// How long a caller may go on sending a body after its response, before the stream is reset. Some clients take a reset that arrives with
+/// the response for a broken connection.
 const LINGER: Duration = Duration::from_secs(1);
+/// How many bytes of a body a caller may still send after its response, before the stream is reset.
 const LINGER_MAX: usize = 4 * 1024 * 1024;
 
 /// The log entry for a request that the codec refuses.

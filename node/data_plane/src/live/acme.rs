@@ -66,10 +66,10 @@ pub struct Acme {
 pub struct AcmeState {
     /// Each certificate in use by its host name, with the stored record that it was made from.
     loaded: BTreeMap<Arc<str>, (StoredCertificate, Arc<IssuedCertificate>)>,
-    /// Whether the key of a certificate is sealed with a pepper that this node lacks.
+    /// Whether the private key of an ACME certificate is encrypted with a secret of the cluster's keyring (a pepper) that this node lacks.
     has_unreadable: bool,
     advice: BTreeMap<Arc<str>, CertificateAdvice>,
-    /// Why this node's latest attempt could not be stored.
+    /// Why the record of this node's latest attempt to order an ACME certificate could not be stored.
     store_error: Option<String>,
 }
 
@@ -93,7 +93,7 @@ pub struct NameStatus {
 }
 
 impl Acme {
-    /// Gives listeners the certificates that the records have for the names of the live revision. Blocks.
+    /// Gives listeners the ACME certificates from the replicated records, for the host names of the current configuration. Blocks.
     ///
     /// Until a new CA has issued a certificate, that of an earlier CA is used.
     pub fn load(&self) {

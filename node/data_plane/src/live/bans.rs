@@ -36,7 +36,7 @@ pub struct Bans {
     members: arc_swap::ArcSwap<BTreeSet<IpAddr>>,
     /// Notified when there are strikes or bans to report to peers or operators.
     pub changed: Notify,
-    /// Notified when the table has changed.
+    /// Notified when the ban table has changed and has to be saved.
     unsaved: Notify,
     /// The state of the ban table when it was last saved. Comparing with it avoids writing an unchanged table.
     written: tokio::sync::Mutex<(u64, usize)>,
@@ -74,7 +74,8 @@ impl BanSettings {
         Self { rules: gateway.bans.clone(), trusted_proxies: gateway.node.trusted_proxies.to_vec(), trial: ArcSwapOption::empty() }
     }
 
-    /// Pairs a stored ban with its rule. `None` if the ban is by a rule that this revision does not have, or has with another key.
+    /// Pairs a stored ban with its rule. `None` if the ban is by a rule that this configuration does not have, or that now bans clients
+    /// instead of addresses or vice versa.
     pub fn judge(&self, key: &BanKey, ban: &Ban, now: Instant) -> Option<FoundBan> {
         let is_own = |rule: &&Arc<BanRule>| {
             key.rule.as_ref() == Some(&rule.name) && (rule.key == BanKeyKind::Client) == matches!(key.subject, BanSubject::Client(_))
@@ -139,7 +140,7 @@ impl Bans {
         settings.trusted_proxies.iter().any(|network| network.contains(&address)) || self.members.load().contains(&address)
     }
 
-    /// Whether a ban of this subject would refuse nobody.
+    /// Whether a ban of this address or network would refuse nobody, because all of it is exempt, as trusted proxies are.
     pub fn exempts_all_of(&self, settings: &BanSettings, subject: &BanSubject) -> bool {
         subject_network(subject).is_some_and(|banned| {
             settings.trusted_proxies.iter().any(|network| network.contains(&banned))

@@ -22,7 +22,7 @@ pub(crate) struct WorkerSnapshot {
     reporting: Arc<WorkerReportSettings>,
 }
 
-/// The report settings behind a reference count that only one worker writes, as in [`WorkerSnapshot`].
+/// The settings for logging and tracing requests, behind a reference count that only one worker writes, as in [`WorkerSnapshot`].
 #[repr(align(64))]
 pub(crate) struct WorkerReportSettings(Arc<ReportSettings>);
 
@@ -34,8 +34,8 @@ pub(crate) enum RequestSnapshot {
 }
 
 impl RequestSnapshot {
-    /// Drops all of the snapshot but the report settings. For a request whose further steps need only its route. Its response may go on for
-    /// days, and would keep all routes of its revision in memory.
+    /// Releases the request's configuration snapshot, except the settings for logs, traces and bans. For a request whose further steps need
+    /// only its route: its response may stream for days, and would keep all routes of that configuration in memory.
     pub(crate) fn keep_only_for_report(&mut self) {
         if let Self::Whole(snapshot) = self {
             *self = Self::ForReport(snapshot.reporting.clone());
@@ -72,7 +72,7 @@ impl CurrentSnapshot {
         Self { snapshot: ArcSwap::new(first), for_requests: PerWorker::default(), changes: watch::Sender::new(()) }
     }
 
-    /// Returns the current snapshot for brief use. Code that waits uses [`CurrentSnapshot::load_full`].
+    /// Returns the current configuration snapshot for brief use. Code that waits uses [`CurrentSnapshot::load_full`].
     pub fn load(&self) -> Guard<Arc<Snapshot>> {
         self.snapshot.load()
     }
@@ -81,7 +81,7 @@ impl CurrentSnapshot {
         self.snapshot.load_full()
     }
 
-    /// Returns the current snapshot for a request to keep until it ends.
+    /// Returns the current configuration snapshot for a request to keep until it ends.
     #[inline]
     pub(crate) fn load_for_request(&self) -> RequestSnapshot {
         let mut own = lock(self.for_requests.own());

@@ -1,5 +1,5 @@
-//! Watches the endpoints of a node while it serves a draft, for what the answers of routes do not show: requests that get no answer, and
-//! failures of requests that began before. It reads the counters that requests keep anyway.
+//! Watches the endpoints while a node tries out a draft configuration, for what the routes' responses do not show: requests that get no
+//! response, and failures of requests that began before the trial. It reads the counters that requests keep anyway.
 
 use crate::{live::snapshot::Snapshot, outbound::upstream::Upstreams};
 use actors::service::{EndpointState, RequestCounts};
@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-/// The limit on endpoints in one report of waiting endpoints.
+/// The most endpoints with unanswered requests that are reported while a draft configuration is tried out.
 const WAITING_MAX: usize = 200;
 
 pub struct EndpointWatch {
@@ -19,7 +19,8 @@ pub struct EndpointWatch {
     services: BTreeSet<ServiceName>,
     /// The endpoints that got requests before the configuration's trial, also in earlier revisions. The key is the pointer to their state.
     known: HashMap<usize, KnownEndpoint>,
-    /// For each of `services`, the histogram of its response times before the trial. See [`WaitingEndpoint::usual`].
+    /// For each of `services`, the histogram of its response times before the draft configuration was tried out. See
+    /// [`WaitingEndpoint::usual`].
     durations: BTreeMap<ServiceName, [u64; 18]>,
 }
 
@@ -30,7 +31,7 @@ struct KnownEndpoint {
     /// Whether routes led to the endpoint before the draft configuration. If not, its earlier requests are those of a revision that is
     /// gone.
     was_used: bool,
-    /// Requests that were in flight before the draft was served.
+    /// Requests that were in flight before the draft configuration was served.
     earlier_requests: u64,
 }
 
@@ -46,11 +47,11 @@ struct Progress {
 pub struct WaitingEndpoint {
     pub service: String,
     pub endpoint: String,
-    /// The number of requests sent to the endpoint since the trial began.
+    /// The number of requests sent to the endpoint since the node began to try out the draft configuration.
     pub sent: u64,
     /// The endpoint's responses and failures since the configuration's trial began. A request whose caller has given up is neither.
     pub ended: u64,
-    /// Requests that were in flight at the endpoint when the trial began, if it was in use.
+    /// Requests that were in flight at the endpoint when the node began to try out the draft configuration, if the endpoint was in use.
     pub in_flight_before: u64,
     /// Whether the endpoint gets requests only because of the draft configuration.
     pub is_new: bool,
@@ -95,7 +96,8 @@ impl EndpointWatch {
         }
     }
 
-    /// Returns the endpoints that have not answered all requests of the trial, those with the most open requests first.
+    /// Returns the endpoints that have not answered all requests sent under the draft configuration, those with the most open requests
+    /// first.
     pub fn waiting(&self, draft: &Snapshot) -> Vec<WaitingEndpoint> {
         let mut waiting = Vec::new();
         for live in self.services.iter().filter_map(|name| draft.service(name)) {

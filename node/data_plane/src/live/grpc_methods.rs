@@ -23,10 +23,10 @@ pub enum GrpcMethods {
     /// The methods come from the files that the configuration names.
     Defined {
         transcoder: Arc<Transcoder>,
-        /// The paths that are not served are logged once for each revision.
+        /// Ensures that HTTP paths which could not be mapped to gRPC methods are logged once for each configuration revision.
         logged: Once,
     },
-    /// The methods are not known, so only calls with binary messages are translated.
+    /// The service's gRPC methods are not known, so only calls with binary messages are translated.
     Unknown,
     /// The methods come from the service itself, by gRPC reflection.
     Reflected(Arc<ReflectedMethods>),
@@ -57,8 +57,8 @@ impl GrpcMethods {
         Ok(Self::Reflected(same.cloned().unwrap_or_else(prepare)))
     }
 
-    /// Logs the unmapped paths once, or repeats the reflection request. To be called when the revision serves, and when its endpoints have
-    /// changed.
+    /// Logs once the HTTP paths that could not be mapped to gRPC methods, or repeats the gRPC reflection request. To be called when the
+    /// configuration goes live, and when the service's endpoints have changed.
     pub(crate) fn activate(&self, service: &ServiceName) {
         match self {
             Self::Defined { transcoder, logged } => logged.call_once(|| log_unmapped_paths(service, transcoder)),

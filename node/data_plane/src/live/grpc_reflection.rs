@@ -60,11 +60,11 @@ pub struct ReflectedMethods {
 
 #[derive(Default)]
 struct ReflectionState {
-    /// The definitions in use, encoded.
+    /// The gRPC definitions in use, as an encoded protobuf descriptor set.
     definitions: Vec<u8>,
-    /// Why the last attempt has failed.
+    /// Why the last attempt at gRPC reflection has failed.
     error: Option<String>,
-    /// Why the definitions that were kept cannot be used, until that is logged.
+    /// Why the gRPC definitions that an earlier run has saved cannot be used, until that is logged.
     file_error: Option<String>,
 }
 
@@ -74,7 +74,7 @@ impl ReflectedMethods {
         if self.transcoder.load().is_some() { None } else { self.state().error.clone() }
     }
 
-    /// Starts with the definitions that an earlier run has saved, if any. Blocks on that file.
+    /// Starts with the reflected gRPC definitions that an earlier run has saved, if any. Blocks on that file.
     pub(crate) fn prepare(settings: &GrpcTranscoding, service: &ServiceName, state_dir: Option<&Path>, read: ReadFile<'_>) -> Self {
         let file = state_dir.map(|folder| folder.join(format!("grpc-{service}.binpb")));
         let definitions = file.as_ref().and_then(|file| read(file).ok()).unwrap_or_default();
@@ -115,7 +115,7 @@ impl ReflectedMethods {
     }
 }
 
-/// Asks the endpoints of a service for its definitions for as long as it is configured.
+/// The task that fetches a service's method definitions from its endpoints by gRPC reflection, for as long as the service is configured.
 pub(crate) struct ReflectionTask {
     pub(crate) service: ServiceName,
     pub(crate) methods: Arc<ReflectedMethods>,

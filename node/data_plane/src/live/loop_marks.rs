@@ -14,7 +14,7 @@ use std::{hash::Hasher, sync::OnceLock};
 /// may be very many routes.
 #[derive(Clone)]
 pub struct LoopMarks {
-    /// The hash of the node and the route.
+    /// The hash of the node and the route, from which the route's `CDN-Loop` values are derived.
     seed: u64,
     first: OnceLock<Box<Mark>>,
 }
@@ -37,7 +37,7 @@ impl LoopMarks {
         Self { seed: hash.finish(), first: OnceLock::new() }
     }
 
-    /// Whether a request on this listener carries this route's loop mark.
+    /// Whether a request on this listener carries this route's `CDN-Loop` value, which means that it is in a forwarding loop.
     pub(crate) fn are_in(&self, headers: &HeaderMap, listener: &ListenerName) -> bool {
         let own = self.of(listener);
         let mut ids = headers.get_all(CDN_LOOP).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));

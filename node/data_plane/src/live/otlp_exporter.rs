@@ -1,4 +1,4 @@
-//! Sends what requests leave in its buffers, and repeats transfers that fail.
+//! Exports the buffered telemetry of requests to an OTLP collector, and retries exports that fail.
 
 pub(crate) mod transfer;
 
@@ -27,7 +27,7 @@ use tokio::{sync::watch, time::timeout};
 /// How long a failed export is reported as a problem if nothing more is sent. The collector may be gone from the configuration.
 const PROBLEM_LASTS: Duration = Duration::from_secs(45);
 
-/// The shortest wait between two attempts to send the same items.
+/// The shortest wait between two attempts to send the same telemetry to the OTLP collector.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
@@ -47,7 +47,7 @@ pub struct OtlpExporter {
     outbound: Arc<Outbound>,
     events: Arc<EventLog>,
     problems: Arc<ProblemList>,
-    /// Held while items are sent.
+    /// A lock that is held while telemetry is sent to the OTLP collector.
     turn: tokio::sync::Mutex<()>,
     /// Whether the node is shutting down, in which case an export does not wait for another retry.
     is_ending: watch::Sender<bool>,
@@ -74,7 +74,7 @@ impl OtlpExporter {
         })
     }
 
-    /// Sends items until the future is dropped.
+    /// Sends queued telemetry to the OTLP collector until the future is dropped.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.queue.wait_until_due().await;

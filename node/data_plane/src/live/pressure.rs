@@ -1,4 +1,4 @@
-//! What a node refuses for its own sake: near its memory bound, and while its workers are behind.
+//! Load shedding: what a node refuses to protect itself near its memory limit, and while its worker threads are overloaded.
 //!
 //! `memory_steps.rs` and `worker_delay.rs` decide, `memory_files.rs` reads the kernel's numbers, and `watch.rs` runs them and publishes
 //! the result here, in one atomic word. Requests and connections only read it. The admin API and links to peers never do.
@@ -39,10 +39,11 @@ impl PressureStep {
     /// The load shedding step that refuses all requests of normal importance. Each step from `LOW` up to it refuses another tenth of them.
     pub(crate) const NORMAL: Self = Self(12);
     pub(crate) const CONNECTIONS: Self = Self(13);
-    /// The step that refuses critical requests too, and cuts off transfers that need more memory.
+    /// The load shedding level that refuses critical requests too, and cuts off transfers that need more memory.
     pub(crate) const EVERYTHING: Self = Self(14);
 
-    /// Whether this step refuses a request of this importance. `random` chooses among normal requests where only some are refused.
+    /// Whether this load shedding level refuses a request of this importance. `random` chooses among normal requests where only some are
+    /// refused.
     pub(crate) fn refuses(self, importance: Importance, random: u64) -> bool {
         match importance {
             Importance::Background => self >= Self::BACKGROUND,
@@ -53,7 +54,7 @@ impl PressureStep {
     }
 }
 
-/// The node's pressure steps for memory and for workers at one moment.
+/// The node's load shedding levels for memory use and for worker thread delay at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Pressure {
     pub(crate) memory: PressureStep,
@@ -93,7 +94,8 @@ pub struct NodePressure {
     word: AtomicU32,
     swept: Notify,
     refused_requests: AtomicU64,
-    /// One sender for each connection in a spare slot, the oldest first. Dropping a sender tells its connection to make room.
+    /// One sender for each connection that an overloaded node has accepted in case it is a health check, the oldest first. Dropping a
+    /// sender tells its connection to make room.
     spare_connections: Mutex<VecDeque<oneshot::Sender<()>>>,
 }
 

@@ -3,7 +3,7 @@
 use api::configuration::ReloadReport;
 use tokio::sync::oneshot;
 
-/// A request to read the files again.
+/// A request to reload the configuration files.
 #[derive(Debug, Default)]
 pub struct ReloadRequest {
     /// Also apply a configuration that has lost all its listeners or all its routes.

@@ -95,7 +95,8 @@ pub struct Snapshot {
     uses_limits: bool,
 }
 
-/// How requests are logged, traced and counted for bans. A streamed response keeps only this of its snapshot, so it must not lead to other routes.
+/// How requests are logged, traced and counted for bans. A streamed response keeps only this of its configuration snapshot, so it must not
+/// hold references to other routes.
 pub struct ReportSettings {
     pub(crate) log: access_log::AccessLogPolicy,
     pub otlp: OtlpSettings,
@@ -128,7 +129,7 @@ impl<'a> SharedState<'a> {
 }
 
 impl Snapshot {
-    /// Builds a snapshot without changing what serves. Blocks on files. Returns the problems of all services.
+    /// Builds a configuration snapshot without affecting the one being served. Blocks on files. Returns the problems of all services.
     pub fn prepare(
         gateway: Arc<GatewayConfig>,
         shared: &SharedState<'_>,
@@ -138,8 +139,8 @@ impl Snapshot {
         Self::prepare_beside(shared.previous, gateway, shared, read, wall)
     }
 
-    /// Builds a snapshot that shares the parts that have not changed with `other`. The rest inherits state only from
-    /// [`SharedState::previous`].
+    /// Builds a configuration snapshot that shares its unchanged routes, services and providers with `other`. The rest inherits state only
+    /// from [`SharedState::previous`].
     pub fn prepare_beside(
         other: Option<&Self>,
         gateway: Arc<GatewayConfig>,
@@ -284,8 +285,8 @@ impl Snapshot {
             .filter(|live| live.with_inner().flat_map(|live| live.all_limits()).all(|it| it.policy.has_current_seed()))
     }
 
-    /// Has the limiter answer other nodes by this snapshot's limits, and opens the windows of new quotas. To be called right before the
-    /// snapshot serves.
+    /// Makes the rate limiter use this configuration's limits when it answers other nodes, and starts the time windows of new quotas. To be
+    /// called right before the configuration goes live.
     pub fn activate_limits(&self, limiter: &Limiter, world: &dyn World) {
         for live in self.limits() {
             limiter.adopt_policy(&live.limit, &live.policy);
@@ -293,8 +294,8 @@ impl Snapshot {
         limiter.open_quota_windows(world.wall_time(), world.now());
     }
 
-    /// Gives the services and routes that differ from those of `served` random cache keys, which keeps responses of a configuration on
-    /// trial apart. To be called before this snapshot serves.
+    /// Randomises the cache keys of the services and routes that differ from those of `served`, so that responses are cached separately
+    /// while this draft configuration is tried out. To be called before it goes live.
     pub fn begin_trial(&self, served: &Self, random: u64) {
         for live in differing(&served.services, &self.services).1 {
             live.trial.store(random | 1, Relaxed);
@@ -309,8 +310,8 @@ impl Snapshot {
         }
     }
 
-    /// Ends the trial of a draft: keeps its bans and resets the cache's trial keys. To be called when all that the snapshot serves is
-    /// stored in the cluster.
+    /// Ends the trial run of a draft configuration: its bans become ordinary ones, and its cache keys are no longer randomised. To be
+    /// called when all of the served configuration is stored in the cluster.
     pub fn end_trials(&self, world: &dyn World) {
         let Some(bans) = self.reporting.bans.trial.swap(None) else { return };
         bans.keep(cluster::bans::BanTime { now: world.now(), wall: world.wall_time() });

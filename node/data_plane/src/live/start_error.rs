@@ -24,7 +24,7 @@ pub enum StartError {
         place: Option<SourceLocation>,
         why: String,
     },
-    /// shoal or one of its libraries has panicked while it prepared this part.
+    /// shoal or one of its libraries has panicked while it prepared this part of the configuration.
     Panic {
         part: String,
         why: String,
@@ -53,13 +53,14 @@ pub enum StartError {
 
 /// A [`StartError`] with its place in the configuration.
 pub struct StartProblem {
-    /// Where the listener or service begins; `None` for `[admin]` and `[redis]`, of which there is one each.
+    /// Where the listener or service with the problem begins in the configuration; `None` for `[admin]` and `[redis]`, of which there is
+    /// one each.
     pub place: Option<SourceLocation>,
     pub error: StartError,
 }
 
 impl StartError {
-    /// Attributes the error to the document that contains this source location, if there is one.
+    /// Attributes the error to the configuration document that contains this source location, if there is one.
     pub(crate) fn at(self, place: &SourceLocation) -> Self {
         match place.document() {
             Some(document) => Self::InDocument { document: document.into(), error: Box::new(self) },

@@ -1,7 +1,7 @@
 //! The node's tree of actors: built at the start, updated with each configuration, stopped in a drain.
 //!
-//! Each service has an actor, and so has the connection pool of each endpoint. Requests do not depend on them: they read upstreams, loads and
-//! cells, which outlive the actors. An actor keeps its id in the tree through reloads and restarts.
+//! Each service has an actor, and so has the connection pool of each endpoint. Requests do not depend on them: they read connection pools,
+//! load counters and other shared state, which outlive the actors. An actor keeps its id in the tree through reloads and restarts.
 //!
 //! The actor of a pool whose endpoint is gone stays until the last connection has ended, and the branch of a service that is gone stays until
 //! its last pool has. A service that has nothing to do has no actors, but is listed with them (`resting.rs`, `seldom_used.rs`). This module

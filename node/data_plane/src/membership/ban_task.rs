@@ -1,4 +1,5 @@
-//! Tells peers of strikes and bans, tells operators of new bans, saves them, and forgets what has ended.
+//! Tells peers of bans and strikes (responses that count towards a ban), tells operators of new bans, saves the bans, and removes what has
+//! expired.
 
 use super::cluster_node::ClusterNode;
 use crate::{

@@ -138,7 +138,7 @@ pub struct MemberEnvironment {
     pub events: Arc<EventLog>,
     pub load: Arc<Mutex<RegionLoad>>,
     pub bans: Arc<Bans>,
-    /// The node's supervision. It and the pages are weak references, because they hold the [`ClusterNode`].
+    /// The node's tree of actors. It and the handlers for peers' API requests are weak references, because they hold the [`ClusterNode`].
     pub supervision: Weak<Supervision>,
     pub usage: Weak<crate::usage::Usage>,
     pub charged_work: Arc<crate::bodies::cost::background::ChargedWork>,
@@ -149,7 +149,8 @@ pub struct MemberEnvironment {
 }
 
 impl MemberEnvironment {
-    /// Whether the node would answer requests wrongly without the records of its peers.
+    /// Whether the node would answer requests wrongly without its peers' replicated records, such as API keys, ACME certificates and
+    /// configuration documents.
     fn needs_records(&self) -> bool {
         let gateway = &self.snapshot.load().gateway;
         !gateway.providers.is_empty() || gateway.acme.is_some() || gateway.config.source == config::ConfigOrigin::Cluster
@@ -172,7 +173,7 @@ pub struct ClusterNode {
     limiter: Arc<Limiter>,
     /// Peers over which messages about limits reach members of other regions.
     message_routes: Mutex<MessageRoutes>,
-    /// Records that peers have sent and that are not merged yet.
+    /// Replicated records that peers have sent and that are not merged yet.
     received_batches: ReceivedBatches,
     /// The API key registry, which gets its peppers from the keyring.
     keys: Arc<ApiKeyRegistry>,
@@ -200,7 +201,7 @@ pub struct ClusterNode {
     bound: SocketAddr,
     /// Addresses that operators have given with `shoal join`.
     operator_seeds: Mutex<Vec<SeedAddress>>,
-    /// A join token that was not needed, because there was a certificate.
+    /// A token for joining the cluster that was not needed, because the node already had a certificate.
     spare_token: Mutex<Option<JoinToken>>,
     /// Notified when a link fails because the two nodes have different secrets.
     keyring_mismatch: Notify,
@@ -212,7 +213,7 @@ pub struct ClusterNode {
     renewals: AtomicU64,
     /// The longest time for which any region of the cluster has been unreachable now, in milliseconds.
     region_silence: AtomicU64,
-    /// State of the store's file when it was read last.
+    /// The metadata of the node's state file when it was last read, to detect changes by others.
     file_stamp: Mutex<Option<FileStamp>>,
 }
 
@@ -223,7 +224,7 @@ enum CertificateSource {
     Token(JoinToken),
     /// A certificate signed by a CA of the cluster, and renewed by this node.
     Cluster(Arc<TlsAuthenticator>),
-    /// Files that an operator provides and renews.
+    /// Certificate files that an operator provides and renews.
     External(Arc<TlsAuthenticator>),
 }
 
@@ -409,7 +410,7 @@ impl ClusterNode {
         }
     }
 
-    /// Uses another keyring from now on.
+    /// Switches to another keyring, the cluster's shared secrets for rate limit keys, API keys, the cache and message signatures.
     fn use_keyring(&self, keyring: &Keyring) {
         self.limiter.set_cluster_seed(keyring.limit_hash_seed());
         self.keys.set_peppers(keyring);

@@ -210,7 +210,7 @@ pub struct EnrolledCredentials {
 #[derive(Debug)]
 pub enum EnrolError {
     Authority(AuthorityError),
-    /// The reply does not match the request.
+    /// The member's reply does not match this node's certificate request.
     InvalidGrant(&'static str),
     Keyring(KeyringError),
     UntrustedPeer(PeerAuthError),
@@ -231,7 +231,7 @@ pub trait EnrolmentHosts: Send + Sync {
     fn report_failure(&self, seed: SocketAddr, why: &str);
 }
 
-/// Result of asking one member.
+/// The result of asking one cluster member for a node certificate.
 #[derive(Debug)]
 pub enum EnrolmentOutcome {
     Granted(Box<EnrolmentGrant>),

@@ -21,14 +21,14 @@ pub struct KeyUsageReport {
     /// The allowance of a key that has used nothing yet.
     pub burst: u64,
     pub remaining: u64,
-    /// The key as nodes identify it to each other, and the name of its owner. `None` if each node counts for itself.
+    /// The rate limit key as nodes identify it to each other, and the name of the node that owns it. `None` if each node counts for itself.
     pub owner: Option<(LimitKey, Arc<str>)>,
 }
 
 /// The remaining allowance of a limit's key, combining this node's count with that of the node which owns the key.
 pub struct ClusterKeyUsage {
     pub remaining: u64,
-    /// The owner's account of the key. `None` if each node counts for itself.
+    /// The usage of the rate limit key, as counted by the node that owns it. `None` if each node counts for itself.
     pub account: Option<LimitKeyAccount>,
 }
 
@@ -40,7 +40,8 @@ pub struct LimitUsage {
 }
 
 impl LimitUsage {
-    /// Returns the key as nodes identify it to each other, and the name of its owner in this region. `None` without a cluster.
+    /// Returns the rate limit key as nodes identify it to each other, and the name of the node that owns it in this region. `None` without
+    /// a cluster.
     pub fn key_owner(&self, live: &LiveLimit, key: KeyHash, now: Instant) -> Option<(LimitKey, Arc<str>)> {
         let part = self.cluster_node.as_ref()?;
         let subject = self.limiter.limit_key(&live.policy, key);
@@ -52,7 +53,7 @@ impl LimitUsage {
         Some((subject, owners.owner_in_region(subject.key)))
     }
 
-    /// Adds the cluster's usage, which the owner of the key knows, to what this node knows.
+    /// Adds the cluster-wide usage of a rate limit key, from the node that owns the key, to this node's own figures.
     pub async fn add_owner_usage(&self, usage: KeyUsageReport) -> ClusterKeyUsage {
         let KeyUsageReport { is_quota, burst, remaining, owner } = usage;
         let (Some((subject, owner)), Some(part)) = (owner, &self.cluster_node) else { return ClusterKeyUsage { remaining, account: None } };
@@ -108,7 +109,7 @@ fn unknown_account(why: String) -> LimitKeyAccount {
     LimitKeyAccount { unknown: Some(why), ..LimitKeyAccount::default() }
 }
 
-/// Converts the account of a concurrency limit's key for the admin API. `account` is `None` for an idle key.
+/// Converts the owning node's counts for a concurrency limit's key for the admin API. `account` is `None` for an idle key.
 fn account_of_places(account: Option<&PlaceAccount>) -> LimitKeyAccount {
     LimitKeyAccount {
         in_flight: Some(account.map_or(0, PlaceAccount::held)),
@@ -152,7 +153,7 @@ fn account_of_rate(status: &AccountStatus, region_names: &[Arc<str>]) -> LimitKe
     }
 }
 
-/// The key as a segment of a path; [`parse_limit_key`] reads it.
+/// Formats a rate limit key as a URL path segment; [`parse_limit_key`] reads it.
 fn format_limit_key(LimitKey { key, check, limit }: LimitKey) -> String {
     format!("{limit:016x}-{key:016x}-{check:08x}")
 }
@@ -164,7 +165,7 @@ pub fn parse_limit_key(text: &str) -> Option<LimitKey> {
     parts.next().is_none().then_some(LimitKey { key, check, limit })
 }
 
-/// Rounds a count of an account, which is a floating-point number, to an integer.
+/// Rounds a usage count of a rate limit key, which is a floating-point number, to an integer.
 fn whole(number: f64) -> u64 {
     // `as` saturates.
     number.round() as u64

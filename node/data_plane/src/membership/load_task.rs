@@ -28,7 +28,7 @@ pub struct LoadTask {
 #[derive(Default)]
 struct FollowedServices {
     all: Arc<[Arc<LiveService>]>,
-    /// How many services have `overload`. Only those concern other nodes.
+    /// How many services have an `overload` policy. Only their load concerns other nodes.
     with_policy: usize,
 }
 

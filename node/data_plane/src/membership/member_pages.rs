@@ -1,4 +1,4 @@
-//! What operators ask of the cluster, and the pages that members fetch from each other.
+//! Types and traits for operators' requests about the cluster, and for the API requests that members send to each other.
 
 use crate::{queues::QueueOrder, telemetry::request_id::RequestId};
 use api::members::{ClusterMember, SeenMembers};
@@ -66,7 +66,7 @@ pub enum MemberPageReply {
     },
 }
 
-/// Why a member of an earlier release has not answered.
+/// The error message for a cluster member whose earlier release lacks the requested API path.
 pub const NO_SUCH_PAGE: &str = "its release does not have this page";
 
 /// One member's JSON response to a request for an API path, or why there is none.
@@ -74,7 +74,7 @@ pub const NO_SUCH_PAGE: &str = "its release does not have this page";
 pub struct MemberAnswer {
     pub member: Arc<str>,
     pub page: Result<Value, String>,
-    /// The time from the question to the answer, by the clock of this node.
+    /// The time from the request to the cluster member until its response, by the clock of this node.
     pub waited: Range<SystemTime>,
 }
 
@@ -119,7 +119,7 @@ pub enum DrainOutcome {
 
 /// Why a request to another member's internal API for configuration documents, [`DocumentPages`], has failed.
 pub enum PageFailure {
-    /// The member's release does not have the page.
+    /// The cluster member runs a release that lacks the requested API path.
     Unknown,
     Unreachable(String),
 }

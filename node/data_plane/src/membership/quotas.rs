@@ -89,7 +89,7 @@ impl QuotaTask {
         }
     }
 
-    /// Fetches the peers' quota counts again, for the quotas of documents that have come after the start.
+    /// Fetches the peers' quota counts again, for the quotas of configuration documents that have arrived after the node's start.
     pub async fn ask_peers_again(&self) {
         self.limiter.await_peer_quotas();
         self.ask_peers().await;
@@ -105,7 +105,7 @@ impl QuotaTask {
         self.limiter.finish_peer_quotas();
     }
 
-    /// Saves up to `rows_max` counts that have changed since they were saved.
+    /// Saves up to `rows_max` quota counts that have changed since they were saved.
     async fn save(&self, progress: &mut SaveProgress, rows_max: usize) {
         let Some(store) = self.store.clone().filter(|store| store.is_persistent()) else { return };
         let after = progress.last_shard;

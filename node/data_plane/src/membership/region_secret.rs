@@ -49,7 +49,7 @@ struct RegionSecretJson {
 }
 
 impl RegionSecret {
-    /// Returns the secret if a node of this cluster and region can use it.
+    /// Returns this region secret (the region's CA and the cluster's keyring) if a node of this cluster and region can use it.
     pub fn for_region(self, cluster: &str, region: &Arc<str>) -> Result<Self, RegionSecretError> {
         if self.authority.region != *region {
             return Err(RegionSecretError::OtherRegion { secret: self.authority.region, configured: region.clone() });

@@ -11,8 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How many different requests must return a field name before it counts as common. While there have been fewer, all must.
 const REQUESTS_NEEDED: usize = 3;
 
-/// The maximum number of JSON field names that are remembered. The next constant limits how many are collected for one request.
+/// The most JSON field names that are remembered from the responses to mirrored requests.
 const NAMES_MAX: usize = 5_000;
+/// The number of JSON field names at which collecting them from the responses to one mirrored request stops.
 const OF_ANSWER_MAX: usize = 1_000;
 
 type Requests = SmallVec<[u64; REQUESTS_NEEDED]>;
@@ -24,9 +25,9 @@ pub(crate) struct CommonNames {
     seen: BTreeMap<u64, Requests>,
 }
 
-/// The names in the answers to one request.
+/// The hashes of the JSON field names in the responses to one mirrored request.
 pub(crate) struct SeenNames {
-    /// A hash of the caller and the path.
+    /// A hash of the caller and the path, which tells different mirrored requests apart.
     request: u64,
     names: BTreeSet<u64>,
 }

@@ -16,7 +16,7 @@ use std::{
 /// The most differences that are counted separately. Beyond it, new differences of an operation count as one, at the path `**`.
 const ROWS_MAX: usize = 1_000;
 
-/// The most clients that one difference names.
+/// The most clients that are listed for one difference between a service's and its mirror's responses.
 const CLIENTS_MAX: usize = 20;
 
 /// How many times a difference is checked for noise, by repeating the request at the route's own service. From then on, one request in this
@@ -35,14 +35,15 @@ struct Row {
     requests: u64,
     last: Instant,
     clients: BTreeMap<Arc<str>, u64>,
-    /// The numbers of repeated requests that check this difference for noise: those begun, those with a result, and those in which the
-    /// route's own service differed from itself.
+    /// How many requests were repeated at the route's own service, to check whether this difference in the mirror's responses is noise.
     asked: u64,
+    /// How many of the requests that were repeated at the route's own service have given a result.
     checked: u64,
+    /// How many repeated requests showed this difference between two responses of the route's own service.
     noisy: u64,
 }
 
-/// The result of comparing the answers to one request.
+/// The result of comparing a service's and its mirror's responses to one request.
 pub(crate) struct Compared<'a> {
     pub(crate) operation: &'a Arc<str>,
     pub(crate) client: Option<&'a Arc<str>>,
@@ -94,7 +95,8 @@ impl Tally {
         if self.rows.len() < ROWS_MAX || self.rows.contains_key(&key) { key } else { (key.0, rest) }
     }
 
-    /// Returns the counted differences. Several may have the same path, where names are not shown.
+    /// Returns the counted differences in the mirror's responses. Several may have the same JSON path, because uncommon field names are
+    /// hidden.
     pub(crate) fn report(&self, now: Instant) -> impl Iterator<Item = DifferenceReport> {
         let shown = |step: &JsonStep| match (step, &self.names) {
             (JsonStep::Name(name), Some(common)) if !common.contains(name) => JsonStep::AnyName,

@@ -18,7 +18,7 @@ const _: () = assert!(COST_PATHS_MAX <= PathSet::BITS as usize);
 
 pub(super) struct FieldReader {
     settings: Arc<ReportedCost>,
-    /// The number found for each term of the cost, or `Err` if the term has had only other values.
+    /// The number found in the response for each term of the request's cost, or `Err` if none of the term's values was a valid number.
     terms: Vec<Option<Result<u64, ()>>>,
     /// The largest total of tokens that the response has reported, either directly or as the sum of the steps in one event.
     total: Option<u64>,
@@ -28,16 +28,17 @@ pub(super) struct FieldReader {
     uncounted_tokens: u64,
     /// Whether the current event of the stream has reported a token count, which also covers the text after it.
     has_count: bool,
-    /// The open objects and lists that a path leads into.
+    /// The open JSON objects and arrays that lie on the JSON path of a cost field.
     levels: Vec<Level>,
-    /// The number of open objects and lists below `levels`, which no path leads into.
+    /// The number of open JSON objects and arrays below `levels`, which lie on the JSON path of no cost field.
     skipped: u64,
-    /// The paths that lead to or through the next value.
+    /// The JSON paths of cost fields that lead to or through the next value.
     next: PathSet,
     expects_name: bool,
     token: Token,
-    /// The start of the current name or value if it is of interest, and its whole length.
+    /// The first bytes of the current JSON name or value, if it matters for the request's cost.
     word: Vec<u8>,
+    /// The whole length of the current JSON name or value.
     length: u64,
 }
 
@@ -83,7 +84,7 @@ impl FieldReader {
         Reported { sum, has_invalid: self.terms.contains(&Some(Err(()))), uncounted_tokens: self.uncounted_tokens, stored: self.stored }
     }
 
-    /// Expects a new value, whatever was left open, so that a damaged event does not hide those after it.
+    /// Resets the parser to expect a new JSON value, whatever was left open, so that a damaged event of a stream does not hide later ones.
     pub(super) fn start_over(&mut self) {
         self.levels.clear();
         self.skipped = 0;
@@ -235,7 +236,7 @@ impl FieldReader {
         }
     }
 
-    /// Records a field of a model's response that bears on its cost. Returns whether the count has grown.
+    /// Records a field of an LLM's response that bears on its cost. Returns whether the reported token count has grown.
     fn take_sign(&mut self, sign: ModelSign, number: Option<u64>, is_text: bool) -> bool {
         let before = (self.total.unwrap_or(0), self.batch_results);
         match sign {
@@ -271,7 +272,8 @@ fn fields(settings: &ReportedCost) -> &CostFields {
     fields
 }
 
-/// Lists the JSON paths to look for in a response, each with the index of its term in the cost, or else with its other meaning.
+/// Lists the JSON paths to look for in a response. Each comes with the index of its term in the request's cost, or else with what it means
+/// in an LLM's response, such as the token total or the job id.
 fn paths(settings: &ReportedCost) -> impl Iterator<Item = (Result<usize, ModelSign>, &JsonPath)> {
     let CostFields { terms, signs, .. } = fields(settings);
     let numbers = terms.iter().enumerate().flat_map(|(term, paths)| paths.iter().map(move |path| (Ok(term), path)));

@@ -33,7 +33,7 @@ enum Decoder {
 
 struct BoundedReader {
     events: EventReader,
-    /// The decompressed bytes that the reader still accepts.
+    /// How many more decompressed bytes of the response body may be scanned for the request's cost.
     room: u64,
 }
 

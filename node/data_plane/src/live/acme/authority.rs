@@ -1,4 +1,4 @@
-//! Sends requests to an authority with shoal's own client, and remembers what its answers say about waiting.
+//! Sends requests to an ACME CA with shoal's own HTTP client, and remembers the status and `Retry-After` of its latest response.
 
 use crate::{
     outbound::{

@@ -1,4 +1,4 @@
-//! Takes one order through its steps: account, order, challenge, key, certificate (RFC 8555 7).
+//! Takes one ACME certificate order through its steps: account, order, challenge, key, certificate (RFC 8555 7).
 
 use super::{
     Acme,
@@ -23,13 +23,13 @@ use std::{sync::Arc, time::Duration};
 /// The backoff between two polls of an ACME order.
 const POLLS: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 
-/// The longest `Retry-After` that is waited for within an order.
+/// The longest `Retry-After` that is waited for within an ACME order.
 const POLL_WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The limit on retries of the steps of one ACME order after transient errors.
 const REPEATS_MAX: u32 = 8;
 
-/// An order that the CA does not find is given up after this many attempts. One of the CA's servers may lag behind the others.
+/// An ACME order that the CA does not find is given up after this many attempts. One of the CA's servers may lag behind the others.
 const MISSES_MAX: u32 = 3;
 
 /// The fewest seconds between two replacements of a closed ACME account. The CA may close or refuse each new one.
@@ -45,7 +45,7 @@ pub(super) struct Ordering<'a> {
     pub(super) name: &'a Arc<str>,
     /// The certificate that the CA has advised to renew. Such orders may be exempt from its rate limits.
     pub(super) replaces: Option<(String, String)>,
-    /// Attempts in a row that have failed before this one.
+    /// How many attempts in a row to get the ACME certificate have failed before this one.
     pub(super) failures: u32,
     /// The ACME order that the CA has accepted, if any. `is_hopeless` says whether it can no longer yield a certificate.
     pub(super) open: Option<OpenOrder>,
@@ -185,8 +185,8 @@ impl Ordering<'_> {
         OrderFailure { text, is_counted, is_waiting, ..OrderFailure::default() }
     }
 
-    /// Waits before a step is repeated, or returns the error if it will not pass soon. A new order would count against the CA's limits
-    /// again.
+    /// Waits before a step of an ACME order is retried, or returns the error if it will not pass soon. A new order would count against the
+    /// CA's rate limits again.
     async fn wait_to_repeat(&self, error: Error, repeats: &mut u32) -> Result<(), Error> {
         let wait = if is_problem(&error, "badNonce") { Some(Duration::ZERO) } else { repeat_wait(self.authority.latest()) };
         *repeats += 1;

@@ -12,16 +12,18 @@ const HOUR: u64 = 60 * MINUTE;
 /// The time limit of one attempt to get a certificate. The next attempt continues its order.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(100);
 
-/// The first and the longest wait after an order. Let's Encrypt allows five failed validations an hour; the sixth attempt is after 62 minutes.
+/// The first and the longest backoff after a failed ACME order, in seconds. Let's Encrypt allows five failed validations an hour; the sixth
+/// attempt is after 62 minutes.
 const AFTER_ORDER: (u64, u64) = (2 * MINUTE, 6 * HOUR);
 
-/// The first and the longest wait after an attempt that placed no order, and so counts against no rate limit of the CA.
+/// The first and the longest backoff, in seconds, after an attempt that placed no ACME order, and so counts against no rate limit of the
+/// CA.
 const AFTER_OUTAGE: (u64, u64) = (5, 15 * MINUTE);
 
 /// In seconds: the wait if the ACME CA reports a rate limit without `Retry-After`, and the longest wait that the CA can ask for.
 const PAUSE: (u64, u64) = (HOUR, 8 * 24 * HOUR);
 
-/// The age at which an order is abandoned: while the name is not validated, and once it is.
+/// The age in seconds at which an ACME order is abandoned: while the host name is not validated, and once it is.
 const ORDER_MAX: (u64, u64) = (HOUR, 24 * HOUR);
 
 /// The limit on remembered hashes of ACME settings with which an order has failed. Untried settings skip the backoff, so nodes with
@@ -96,13 +98,14 @@ pub(super) fn failed(begun: &OrderAttempt, failure: &OrderFailure, now: u64) -> 
     (attempt, pause.map(|pause| now + pause.min(PAUSE.1)))
 }
 
-/// Returns the attempt to store after a success. Even a certificate that seems due at once is not followed by another one at once: a clock
-/// may be wrong, or a node unable to read the key.
+/// Returns the record of an ACME attempt to store after a success. It delays the next order even if the new certificate seems due for
+/// renewal at once: a clock may be wrong, or a node unable to read the private key.
 pub(super) fn succeeded(by: Arc<str>, lifetime: u64, now: u64) -> OrderAttempt {
     OrderAttempt { by, next: now + (lifetime / 4).clamp(10, 6 * HOUR), ..OrderAttempt::default() }
 }
 
-/// Returns the attempt to store when an operator requests a renewal. That ends shoal's own wait, but not a running attempt.
+/// Returns the record of an ACME attempt to store when an operator requests a renewal. That ends shoal's own backoff, but not a running
+/// attempt.
 pub(super) fn requested(before: &OrderAttempt) -> OrderAttempt {
     OrderAttempt { next: before.running_until, is_requested: true, ..before.clone() }
 }

@@ -1,4 +1,4 @@
-//! Orders the certificates that are due, one at a time.
+//! Orders the ACME certificates that are due, one at a time.
 //!
 //! The members take turns by rendezvous hashing: the first begins at once, and each further one a little later if no other has. A member
 //! stores its attempt, waits until the others have it, and goes on only if no other attempt has taken its place. Members that do not reach

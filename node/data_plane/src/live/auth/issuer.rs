@@ -29,7 +29,7 @@ const WAIT: Duration = Duration::from_secs(5);
 /// Requests that may wait for the keys of one issuer. Further ones are refused at once.
 const WAITING_MAX: usize = 1_000;
 
-/// Reads keys from the content of a file.
+/// A function that parses JWT verification keys from the content of a file.
 type ReadKeys = fn(&[u8]) -> Result<KeySet, String>;
 
 pub struct Issuer {
@@ -59,23 +59,23 @@ pub(super) struct RemoteKeys {
     ended: watch::Sender<u64>,
     waiting: AtomicUsize,
     pub(super) tls: UpstreamTls,
-    /// The file that keeps the keys for the next start. `None` without a `state_dir`.
+    /// The file that keeps the JWT issuer's signing keys for the next start. `None` without a `state_dir`.
     pub(super) file: Option<PathBuf>,
 }
 
 pub(super) struct FetchState {
     pub(super) refresh: KeyRefresh,
-    /// Ids of keys that tokens wait for.
+    /// The ids of unknown signing keys for which requests with JWTs are waiting.
     wanted_ids: BTreeSet<String>,
     begun: u64,
     /// The URL of the key set, from the issuer's OpenID configuration.
     pub(super) key_set_url: Option<String>,
     pub(super) last_error: Option<String>,
-    /// Whether another member relies on this node for the next fetch.
+    /// Whether another member relies on this node for the next fetch of the JWT issuer's signing keys.
     pub(super) fetches_for_others: bool,
-    /// The node whose fetch gave the keys; `None` for this one.
+    /// The node that has fetched the JWT issuer's signing keys; `None` for this one.
     pub(super) fetched_by: Option<Arc<str>>,
-    /// Whether the keys were restored from the file of an earlier run.
+    /// Whether the JWT issuer's signing keys were restored from the file of an earlier run.
     pub(super) is_restored: bool,
 }
 
@@ -90,7 +90,7 @@ pub(super) enum KeyWait {
 
 /// The status of a JWT issuer for operators: its signing keys, their source, and the times and the last error of key fetches.
 pub struct IssuerStatus {
-    /// Id and type of each key.
+    /// The id and type of each signing key of the JWT issuer.
     pub keys: Vec<(Option<String>, &'static str)>,
     pub unused_keys: Vec<UnusedKey>,
     pub source: String,

@@ -37,7 +37,7 @@ use std::{
 /// The timeout for fetching one document from an issuer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest document that is read.
+/// The largest response body that is read from a token issuer, such as its JWKS or OpenID configuration, in bytes.
 const DOCUMENT_MAX: usize = 256 << 10;
 
 /// The minimum time before an issuer's unchanged signing keys are written to disk again.
@@ -46,9 +46,9 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(4 * 60);
 /// An issuer's key set as it was fetched, from the issuer or from another member.
 pub struct FetchedKeys {
     pub(crate) source: Vec<u8>,
-    /// How long the keys may be used before they are fetched again. `None` if the issuer does not say.
+    /// How long a JWT issuer's signing keys may be used before they are fetched again. `None` if the issuer does not say.
     pub(crate) lifetime: Option<Duration>,
-    /// The member that has fetched the keys; `None` for this node.
+    /// The cluster member that has fetched the JWT issuer's signing keys; `None` for this node.
     pub(crate) by: Option<Arc<str>>,
 }
 
@@ -58,11 +58,11 @@ pub trait FetchingMember: Send + Sync {
     fn issuer_keys<'a>(&'a self, source: &'a str, ids: &'a [String]) -> BoxFuture<'a, Option<Result<FetchedKeys, String>>>;
 }
 
-/// Keeps the keys of all issuers fresh.
+/// The background task that refreshes the signing keys of all JWT issuers.
 pub struct IssuerKeysTask {
     pub snapshot: Arc<CurrentSnapshot>,
     pub outbound: Arc<Outbound>,
-    /// Reaches the member that fetches keys for all nodes. `None` without a cluster.
+    /// Reaches the cluster member that fetches JWT signing keys for all nodes. `None` without a cluster.
     pub member: Option<Arc<dyn FetchingMember>>,
 }
 
@@ -172,7 +172,8 @@ fn take_over(issuer: &Issuer, remote: &RemoteKeys, wanted_ids: Vec<String>, fetc
     }
 }
 
-/// Gets the keys from the member that fetches them for all, or else from the issuer: this node may reach it when the other cannot.
+/// Gets a JWT issuer's signing keys from the cluster member that fetches them for all, or else from the issuer: this node may reach it when
+/// the other cannot.
 async fn fetch_keys(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys, wanted_ids: &[String]) -> Result<FetchedKeys, String> {
     let policy = issuer.verifier().policy();
     let source = policy.keys.address().ok_or("it has no address")?;
@@ -222,7 +223,7 @@ pub(super) async fn send(
     fetch(&*outbound.world, request, options).await.map_err(|error| format!("{url}: {error}"))
 }
 
-/// Returns a document and how long it may be kept.
+/// Fetches a JSON document from a token issuer, such as its JWKS. Returns the body and how long it may be cached.
 pub(super) async fn get(outbound: &Outbound, issuer: &Issuer, url: &str) -> Result<(Vec<u8>, Option<Duration>), String> {
     let request = Request::get(url).header(header::ACCEPT, "application/json").body(Full::default());
     let response = send(outbound, issuer, request.map_err(|error| format!("`{url}` is no address: {error}"))?, TIMEOUT).await?;

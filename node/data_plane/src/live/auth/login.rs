@@ -46,8 +46,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// the same.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long the endpoints from an issuer's OpenID configuration are cached. `FAILURE_KEPT` is the same for a failed fetch.
+/// How long the endpoints from an issuer's OpenID configuration are cached.
 const ENDPOINTS_KEPT: Duration = Duration::from_secs(60 * 60);
+/// How long a failure to fetch an issuer's OpenID configuration is cached.
 const FAILURE_KEPT: Duration = Duration::from_secs(2);
 
 /// The limit on concurrent exchanges of authorization codes. Anybody can send a code.
@@ -74,7 +75,7 @@ pub struct LiveLogin {
 /// Why the issuer has granted no tokens. The strings are for operators.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum GrantError {
-    /// The code or the refresh token is not good any more.
+    /// The OAuth authorization code or refresh token is no longer valid.
     Refused(String),
     /// The issuer is down, or it and the configuration do not fit together.
     Failed(String),

@@ -14,7 +14,7 @@ use std::{
 #[derive(Serialize, Deserialize)]
 pub(super) struct SavedKeys {
     address: String,
-    /// When the keys were fetched, in seconds since 1970.
+    /// When the JWT issuer's signing keys were fetched, in seconds since 1970.
     fetched_at: u64,
     /// The key set as the issuer has sent it.
     key_set: String,
@@ -31,7 +31,7 @@ impl SavedKeys {
         serde_json::to_vec(&saved).expect("texts and a number are JSON")
     }
 
-    /// Returns the key set and its age. `None` if the file is missing, damaged, too old, or of another address.
+    /// Returns an issuer's saved JWKS and its age. `None` if the file is missing, damaged, too old, or for another URL.
     pub(super) fn read(file: &Path, address: &str, read: ReadFile<'_>, wall: SystemTime) -> Option<(Vec<u8>, Duration)> {
         let saved: Self = serde_json::from_slice(&read(file).ok()?).ok()?;
         let now = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();

@@ -1,4 +1,5 @@
-//! Keeps the strikes and bans that a draft on trial causes apart from all others, so that they end with a trial that fails.
+//! Keeps apart the bans and strikes (responses that count towards a ban) caused by a draft configuration that this node tries out, so that
+//! they end if the trial fails.
 //!
 //! They hold at this node alone. Once the change is stored, its bans become ordinary ones.
 
@@ -8,7 +9,7 @@ use config::{BanRule, GatewayConfig, Route, RouteId};
 use std::{collections::HashSet, sync::Arc};
 
 pub struct TrialBans {
-    /// The configuration that the node served before any draft.
+    /// The configuration that the node served before it began to try out draft configurations.
     stored: Arc<GatewayConfig>,
     /// The routes that the draft configuration changes, with their versions and operations.
     routes: HashSet<RouteId>,
@@ -17,7 +18,7 @@ pub struct TrialBans {
     others: Arc<Bans>,
 }
 
-/// The route of a request that has caused a strike, or its host and path if no route matched.
+/// The route of a request whose response counts towards a ban, or its host and path if no route matched.
 #[derive(Clone, Copy)]
 pub(crate) enum StruckAt<'a> {
     Route(&'a Route),
@@ -37,7 +38,7 @@ impl TrialBans {
         Self { stored, routes, rules: [diff.bans.added, diff.bans.changed].concat(), own, others }
     }
 
-    /// Whether the draft configuration may have caused a strike.
+    /// Whether the draft configuration may have caused a response that counts towards a ban.
     pub(super) fn has_caused(&self, rule: &BanRule, at: StruckAt<'_>) -> bool {
         self.rules.contains(&rule.name)
             || match at {

@@ -19,17 +19,17 @@ const RESOURCE_EXHAUSTED: u32 = 8;
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum TransferResult {
     Taken,
-    /// The collector has left out some items, and says why.
+    /// The OTLP collector has rejected some of the telemetry items, and says why.
     TakenInPart {
         rejected: u64,
         why: String,
     },
-    /// The items should be sent again. `after` is the wait that the collector asks for.
+    /// The telemetry should be sent again. `after` is the wait that the OTLP collector asks for.
     Again {
         why: String,
         after: Option<Duration>,
     },
-    /// The items are refused, and a retry would fail in the same way.
+    /// The OTLP collector refuses the telemetry, and a retry would fail in the same way.
     Refused(String),
 }
 

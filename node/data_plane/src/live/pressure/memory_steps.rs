@@ -7,7 +7,7 @@
 use super::PressureStep;
 use std::time::{Duration, Instant};
 
-/// The share of the memory limit at which each pressure step begins.
+/// The share of the memory limit at which each load shedding level begins.
 const STEPS: [(f64, PressureStep); 5] = [
     (0.75, PressureStep::BACKGROUND),
     (0.79, PressureStep::LOW),
@@ -16,7 +16,8 @@ const STEPS: [(f64, PressureStep); 5] = [
     (0.90, PressureStep::EVERYTHING),
 ];
 
-/// How far below its threshold a pressure step ends, so that it does not change with every reading.
+/// How far memory use has to fall below the threshold of a load shedding level to end it, so that the level does not change with every
+/// reading.
 const HYSTERESIS: f64 = 0.02;
 
 /// If the base (the memory in use without requests) exceeds this share of the memory limit, the load shedding thresholds move up: the room
@@ -80,7 +81,8 @@ impl MemorySteps {
         }
     }
 
-    /// Converts a share of the memory limit to bytes, taking the base into account.
+    /// Converts a load shedding threshold from a share of the memory limit to bytes, allowing for the memory that stays in use without
+    /// requests.
     fn bytes_at(&self, share: f64, bound: u64) -> f64 {
         let bound = bound as f64;
         let base = (self.base as f64).clamp(BASE_MIN * bound, BASE_MAX * bound);

@@ -34,7 +34,7 @@ use tokio::sync::watch;
 /// How often connections are told to check for stalled callers while normal requests are refused for lack of memory.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The time between two calls of [`release_freed_memory`], and between two checks whether an episode is over.
+/// The time between two calls of [`release_freed_memory`], and between two checks whether a period of load shedding is over.
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time between two releases of freed memory without pressure. They return what reading a configuration has left.
@@ -167,7 +167,8 @@ struct MemoryWatch {
     files: MemoryFiles,
     reading: Option<MemoryReading>,
     steps: MemorySteps,
-    /// The reading at which refusals for memory last began. A task writes the event, because writing to the log may block.
+    /// The memory usage at which load shedding for lack of memory last began. A task writes the event, because writing to the log may
+    /// block.
     cause: watch::Sender<Option<MemoryReading>>,
     swept_at: Option<Instant>,
     released_at: Option<Instant>,

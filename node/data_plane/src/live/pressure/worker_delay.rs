@@ -14,10 +14,10 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(10);
 /// will accept.
 const DELAY_MAX: Duration = Duration::from_millis(25);
 
-/// How many measurements in a row have to be late before the node refuses more.
+/// How many measurements of the workers' scheduling delay in a row have to be too high before the node sheds more load.
 const LATE_LOOKS: u32 = 3;
 
-/// How long no measurement has to be late before the pressure step is lowered by one.
+/// How long the workers' scheduling delay has to stay acceptable before the load shedding level is lowered by one.
 const RELIEF_AFTER: Duration = Duration::from_millis(100);
 
 #[derive(Default)]

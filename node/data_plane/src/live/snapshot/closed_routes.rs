@@ -7,8 +7,8 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-/// The requests that the cluster's newest configuration documents protect, while this node still serves older ones. It outlives snapshots,
-/// because a change that the node cannot serve creates no snapshot.
+/// The access restrictions of the cluster's newest configuration documents, while this node still serves older ones. It outlives
+/// configuration snapshots, because a change that the node cannot serve creates no snapshot.
 #[derive(Default)]
 struct Newer {
     is_set: AtomicBool,
@@ -30,7 +30,8 @@ impl ClosedRoutes {
         self.has_held_documents || self.newer.is_set.load(Relaxed)
     }
 
-    /// Whether this route must not serve the request.
+    /// Whether the request has to be refused on this route, because the node cannot serve a configuration document as it is currently
+    /// written.
     #[cold]
     pub(crate) fn refuse(&self, gateway: &GatewayConfig, route: &Route, request: &RoutingRequest<'_>) -> bool {
         gateway.held.closes(route) || self.newer.protection.load().as_ref().is_some_and(|newer| newer.closes(route, request))

@@ -1,4 +1,5 @@
-//! Remembers which files a part was prepared from, so that it is prepared again when one of them changes.
+//! Remembers which files a part of the configuration, such as a service, was prepared from, so that it is prepared again when one of them
+//! changes.
 
 use crate::protocol::tls::ReadFile;
 use std::{

@@ -22,7 +22,7 @@ use std::{
 
 pub struct LiveCache {
     pub policy: Arc<CachePolicy>,
-    /// The tag of the route, and for a version or an operation also those of the routes that it belongs to.
+    /// The cache tag of the route, and for an API version or operation also those of the routes that it belongs to.
     pub tags: Vec<Tag>,
     /// Cached responses from before this time are not used: writes may not have purged them while the route had other settings.
     pub since: Instant,

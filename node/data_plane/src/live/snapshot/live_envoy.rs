@@ -52,7 +52,7 @@ impl EnvoyLimit {
         })
     }
 
-    /// Hashes the values of a descriptor's counted entries into a limit key.
+    /// Hashes the values of an Envoy rate limit descriptor's counted entries into a rate limit key.
     pub fn key<'a>(&self, values: impl IntoIterator<Item = &'a [u8]>) -> KeyHash {
         let mut hasher = self.live.policy.key_hasher();
         for value in values {

@@ -1,4 +1,4 @@
-//! A fallback of a route or an operation, and what a node remembers of the service before it.
+//! A fallback service of a route or an API operation, and whether the service that precedes it has asked for a pause.
 
 use super::LiveRoute;
 use crate::telemetry::metrics::{FALLBACKS, Metrics};

@@ -18,7 +18,7 @@ pub(crate) struct LiveLogins(BTreeMap<Arc<str>, Arc<UsedLogin>>);
 pub(crate) struct UsedLogin {
     pub(crate) provider: Arc<LiveProvider>,
     pub(crate) login: Arc<LiveLogin>,
-    /// The hosts and listeners of the login's routes, with the claims that they read.
+    /// The hosts and listeners of the routes that use this OpenID Connect login, with the claims that they read.
     places: HashMap<Place, ClaimUses>,
     /// The claims that the access log reads.
     logged: ClaimUses,
@@ -30,7 +30,8 @@ type ClaimUses = BTreeSet<(Box<str>, Option<Box<str>>)>;
 struct Place {
     host: HostPattern,
     listeners: Vec<ListenerName>,
-    /// The configuration document that defines the routes. `None` for `main`, for the provider's own document, and for a node's file.
+    /// The configuration document that defines these routes of a login provider. `None` for the document `main`, for the provider's own
+    /// document, and for a node's own configuration file.
     team: Option<Box<str>>,
 }
 
@@ -83,9 +84,9 @@ impl UsedLogin {
         document.filter(|name| *name != MAIN_DOCUMENT && Some(*name) != self.provider.provider.place.document())
     }
 
-    /// Returns three sets of claims for a session on this host; the first that fits into cookies is used. They are the claims read by all
-    /// routes that are meant for the host, those read by routes of the `document` that needs the session now, and those that the `earlier`
-    /// session has held. So the claims that one team reads cost the users of another nothing.
+    /// Returns three sets of claims for a login session on this host; the first that fits into cookies is used. They are the claims read by
+    /// all routes that are meant for the host, those read by routes of the configuration `document` that needs the session now, and those
+    /// that the `earlier` session has held. So the claims that one team reads cost the users of another nothing.
     pub(crate) fn wanted_claims(&self, host: &str, document: Option<&str>, earlier: Option<&Session>) -> [Vec<ClaimUse<'_>>; 3] {
         let here: Vec<_> = self.places.iter().filter(|(place, _)| place.host.covers(host)).collect();
         let closest = here.iter().map(|(place, _)| place.host.specificity()).max();
@@ -107,9 +108,9 @@ impl UsedLogin {
         sizes.map(|all| all.into_iter().cold_collect::<BTreeSet<_>>().into_iter().collect())
     }
 
-    /// Decides whether this login provider answers a request for one of its own paths, which requires one of its routes on the host. If so,
-    /// returns how specifically those routes match the host. A team's wildcard route takes no such paths from a host that others have
-    /// named, and a team's provider takes none from the routes of another document.
+    /// Decides whether this login provider answers a request for one of its own paths, such as its callback, which requires one of its
+    /// routes on the host. If so, returns how specifically those routes match the host. A wildcard route in a team's configuration document
+    /// takes no such paths from a host that others have named, and a team's provider takes none from the routes of another document.
     pub(crate) fn serves(&self, request: &RoutingRequest<'_>, table: &RoutingTable) -> Option<(u8, usize)> {
         let provider = &self.provider.provider;
         let other = table.find(request, &mut ()).filter(|route| !route.has_provider(&provider.name));

@@ -1,4 +1,4 @@
-//! A mirror of a route, with its bound and its counts. The route's versions and operations share it.
+//! A route's traffic mirror, with its limit on requests in flight and its counters. The route's API versions and operations share it.
 
 use super::SharedState;
 use crate::{
@@ -28,7 +28,7 @@ pub struct LiveMirror {
     pub(crate) places: Arc<Semaphore>,
     route: RouteId,
     since: Instant,
-    /// The counts of copies by result: the node's metric, and the count since `since`.
+    /// The counts of mirrored requests by result: the node's metric, and the count since `since`.
     results: [(Counter, AtomicU64); CopyResult::ALL.len()],
     tally: Mutex<Tally>,
 }

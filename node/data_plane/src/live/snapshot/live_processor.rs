@@ -1,4 +1,4 @@
-//! A processor of a snapshot, with its service and its counters.
+//! The runtime state of an external processor, which inspects requests and may refuse or change them: its service and its counters.
 
 use super::{LiveAction, LiveRoute, RouteService, RouteSetup};
 use crate::telemetry::{

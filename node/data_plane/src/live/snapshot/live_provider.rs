@@ -1,4 +1,4 @@
-//! A provider of a snapshot, with what verifies its credentials.
+//! An authentication provider of the active configuration, with the state that it needs to verify credentials.
 
 use super::{
     SharedState,
@@ -15,10 +15,11 @@ use std::{sync::Arc, time::SystemTime};
 
 /// A way to authenticate callers.
 pub struct LiveProvider {
-    /// The position among the providers of the snapshot.
+    /// The position among the authentication providers of the configuration snapshot.
     pub index: u32,
     pub provider: Arc<AuthProvider>,
-    /// Whether a tenant has defined the provider. Its verdict then counts only on the routes that name it.
+    /// Whether a tenant has defined the authentication provider in a Kubernetes object. Its verdict then counts only on the routes that
+    /// name it.
     pub(crate) is_of_object: bool,
     pub method: LiveAuthMethod,
     /// The value of `WWW-Authenticate` for callers that are not authenticated.

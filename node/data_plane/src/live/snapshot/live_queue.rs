@@ -1,4 +1,4 @@
-//! A queue of a snapshot, with the service and the limits of its deliveries.
+//! A message queue of the active configuration, with the service and the limits of its deliveries.
 
 use super::{LiveAction, LiveRoute, RouteService};
 use config::QueueConfig;
@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 pub struct LiveQueue {
     pub config: Arc<QueueConfig>,
-    /// The route of the queue's deliveries. Its concurrency limit is `at_once`, and its other limit, if it has one, is `rate`.
+    /// The route by which the queue's messages are delivered. Its concurrency limit is the queue's `at_once` setting, and its rate limit,
+    /// if it has one, is the queue's `rate`.
     pub(crate) route: LiveRoute,
 }
 

@@ -1,4 +1,4 @@
-//! A route of a snapshot, with its services, limits, providers and metrics at hand.
+//! A route of the active configuration, with its services, limits, authentication providers and metrics at hand.
 
 use super::{
     LiveBodies, LiveCache, LiveFallback, LiveMirror, LiveMirrors, LiveProvider, LiveService, ServicesByName, SharedState,
@@ -61,9 +61,9 @@ pub struct LiveRoute {
     pub(crate) is_mcp: bool,
     /// Whether processors or edits may read the bodies of the route's responses.
     pub(crate) reads_responses: bool,
-    /// Whether a step reads the caller's headers after the route may have changed them.
+    /// Whether the caller's original headers are kept, because request handling reads them after the route may have changed them.
     pub(crate) keeps_sent_headers: bool,
-    /// Whether a response may be made for one caller.
+    /// Whether the route's responses may be specific to one caller.
     pub(crate) has_private_responses: bool,
 }
 
@@ -117,7 +117,7 @@ pub(super) struct RouteSetup<'a> {
     /// A number that is unique to this node.
     pub(super) node: u64,
     pub(super) shared: &'a SharedState<'a>,
-    /// The shared metrics of routes with several matches, by id and path.
+    /// The metrics of routes with several match rules, by route id and path. Rules with the same path share them.
     pub(super) metrics_of_lists: &'a RefCell<HashMap<(RouteId, Arc<str>), RouteMetrics>>,
     /// The distinct `CredentialPlaces`, shared because most routes have the same.
     pub(super) places: &'a RefCell<HashSet<Arc<CredentialPlaces>>>,
@@ -247,7 +247,7 @@ impl LiveRoute {
         live
     }
 
-    /// The route of a version or an operation, which shares the limits and mirrors of this one.
+    /// Prepares the route of an API version or operation, which shares the limits and mirrors of this one.
     fn inner(&self, route: &Arc<Route>, version: Option<Arc<(Arc<str>, Arc<str>)>>, setup: &RouteSetup<'_>) -> Self {
         let mut inner = Self { version, mirrors: self.mirrors.clone(), ..Self::alone(route, setup) };
         for own in inner.limits.iter_mut().chain(&mut inner.concurrent_limits) {

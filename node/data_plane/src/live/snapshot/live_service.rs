@@ -1,4 +1,4 @@
-//! A service of a snapshot, with its endpoints, connections and health.
+//! A service of the active configuration, with its endpoints, connections and health.
 
 use super::{
     SharedState,

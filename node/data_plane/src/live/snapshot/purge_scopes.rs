@@ -16,7 +16,7 @@ pub struct PurgeScopes {
     /// The name patterns that confine the last author of each configuration document. They are no part of the configuration, and so outlive
     /// snapshots.
     confinements: Arc<ArcSwap<Confinements>>,
-    /// The documents that have a route with a cache.
+    /// The configuration documents that have a route with a cache.
     pub(crate) with_cache: BTreeSet<Arc<str>>,
 }
 
@@ -40,7 +40,7 @@ impl PurgeScopes {
         self.confinements.store(confinements);
     }
 
-    /// Returns the documents whose cached responses a route of `document` may purge. `None` stands for all responses.
+    /// Returns the configuration documents whose cached responses a route of `document` may purge. `None` stands for all responses.
     pub(crate) fn of(&self, document: Option<&str>) -> Vec<Option<&str>> {
         let confinements = self.confinements.load();
         match document.and_then(|document| confinements.get(document)) {
@@ -56,7 +56,8 @@ impl PurgeScopes {
     }
 }
 
-/// Returns the namespace of a Kubernetes object's document. The object's purges stay within it.
+/// Returns the namespace from the name of a configuration document that stands for a Kubernetes object. The object's cache purges stay
+/// within that namespace.
 fn namespace_of(document: &str) -> Option<&str> {
     document.strip_prefix("k8s/")?.split('/').next()
 }

@@ -1,4 +1,4 @@
-//! Finds the services of a snapshot by name. Snapshots share the index for as long as the names stay.
+//! Finds the services of a configuration snapshot by name. Snapshots share the index for as long as the names stay the same.
 
 use super::LiveService;
 use config::ServiceName;

@@ -1,4 +1,4 @@
-//! What has to be known of the transparent routes of a configuration before a request has a route.
+//! What has to be known before routing about a configuration's transparent routes, which pass requests on as they were sent.
 
 use crate::protocol::head_checks::hyphened;
 use config::{GatewayConfig, ListenerName};
@@ -12,7 +12,8 @@ pub(crate) struct TransparentRoutes {
 }
 
 impl TransparentRoutes {
-    /// Collects the listeners and deciding headers for transparent routes. `None` if no route is transparent.
+    /// Collects the listeners of transparent routes, which pass requests on as they were sent, and the headers that select a route or
+    /// identify a caller. `None` if no route is transparent.
     pub(super) fn of(gateway: &GatewayConfig) -> Option<Self> {
         let named = || gateway.routes.iter().filter(|route| route.transparent).map(|route| &route.matcher.listeners);
         named().next()?;

@@ -1,4 +1,4 @@
-//! Takes over the routes that are the same objects as in the previous snapshot, without looking into them.
+//! On a configuration change, reuses the prepared routes whose settings are the same objects as before, without comparing their contents.
 
 use super::{LiveRoute, Snapshot};
 use config::{Route, RoutingTable};

@@ -38,7 +38,7 @@ pub(super) struct UseWatch {
 }
 
 impl UseWatch {
-    /// Returns whether requests have come after a time without any.
+    /// Takes the current request count, and returns whether requests have arrived after an idle period, so that an actor has to be woken.
     fn update(&mut self, count: u64) -> bool {
         if std::mem::replace(&mut self.count, count) == count {
             self.quiet_looks = self.quiet_looks.saturating_add(1);
@@ -184,7 +184,8 @@ impl Supervision {
         pools.chain([(branch.child("service"), "service", 1), (branch.clone(), "supervisor", 0)]).collect()
     }
 
-    /// The services of a snapshot that are in use. The others have all their endpoints in rotation.
+    /// Returns the configured services that are in use: those with actors or upstream connections. The others have all their endpoints in
+    /// rotation.
     pub fn awake<'s>(&self, snapshot: &'s Snapshot) -> Vec<&'s Arc<LiveService>> {
         let services = self.lock_services();
         let seldom_used = lock(&self.seldom_used);
@@ -203,7 +204,7 @@ impl Supervision {
         all
     }
 
-    /// Finds an actor by its id, and wakes it if it rests.
+    /// Finds an actor by its id, and starts it if it was suspended because its service is idle.
     pub fn find(self: &Arc<Self>, id: &ActorPath) -> Option<TreeEntry> {
         let snapshot = self.snapshot.load_full();
         let name = if self.services.id().covers(id) { id.segments().nth(2) } else { None };

@@ -5,7 +5,7 @@ use crate::live::acme::OrderingMember;
 use cluster::{BoxFuture, gossip::Membership as _, limits::placement, replica::Record};
 use std::time::Duration;
 
-/// How long other members may take to store a record.
+/// How long other members may take to store a replicated ACME record.
 const REPLICATION_WAIT: Duration = Duration::from_secs(3);
 
 impl OrderingMember for ClusterNode {

@@ -161,7 +161,7 @@ fn millis(span: Duration) -> u64 {
 /// The limit on members that are asked for a page at once.
 const ASKED_MAX: usize = 128;
 
-/// How long each member has to respond to a request for a page.
+/// How long each cluster member has to respond to an API request from this node.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ClusterNode {
@@ -213,7 +213,7 @@ impl ClusterNode {
         gone.map(answer).collect()
     }
 
-    /// Fetches a page of another member, directly or by way of others.
+    /// Requests an admin API path from another cluster member, directly or through other members.
     pub async fn request_member_page(&self, asked: &MemberPageRequest) -> MemberPageReply {
         let ask = AskRequest { to: asked.member.clone(), path: asked.path.clone(), query: asked.query.clone(), hops_left: HOPS };
         match self.forward_ask(None, ask).await {

@@ -12,7 +12,7 @@ use std::{
 /// How often this node looks for changes about itself that it should publish.
 pub(super) const PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often the store's file is checked for changes by others.
+/// How often the node's state file, which holds the cluster's keyring, is checked for changes by others.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) const GOSSIP_ENDED: &str = "gossip has ended";

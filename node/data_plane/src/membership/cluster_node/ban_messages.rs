@@ -1,4 +1,4 @@
-//! Sends and receives strikes and bans. `cluster::bans` decides.
+//! Exchanges bans and strikes (responses that count towards a ban) with peers. `cluster::bans` has the logic.
 
 use super::ClusterNode;
 use crate::live::bans::Bans;

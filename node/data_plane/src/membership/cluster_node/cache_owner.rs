@@ -1,4 +1,5 @@
-//! Answers a peer that asks for the response of a key which this node owns: with the response, or by letting it fetch for the region.
+//! Answers a peer that asks for the response of a cache key which this node owns: with the response, or by letting it fetch the response
+//! for the region.
 //!
 //! The peer fetches itself and hands over a copy, so nothing of its caller's request comes here. Peers wait for a fetch like requests of this
 //! node do.

@@ -1,4 +1,5 @@
-//! Asks the member of the region that owns a key for its response, and keeps the connections for that. `cache_owner.rs` answers.
+//! Asks the member of the region that owns a cache key for the cached response, and keeps the connections for that. `cache_owner.rs`
+//! answers.
 //!
 //! The owner is found by rendezvous hashing among this node and the peers that have answered a probe in time. A node asks only members that
 //! rank above itself, so no two wait for each other, whatever they see.
@@ -120,7 +121,7 @@ impl ClusterNode {
         })
     }
 
-    /// The longest message with a response that this node would store.
+    /// Returns the size limit of a peer's message with a cached response: the largest body that this node would cache, plus the head.
     pub(super) fn shared_bytes_max(&self) -> usize {
         self.cache.store.body_max() + HEAD_BYTES_MAX
     }

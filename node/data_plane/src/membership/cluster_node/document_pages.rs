@@ -1,4 +1,4 @@
-//! Asks a member for one of its pages about documents, directly or by way of others.
+//! Calls another cluster member's internal API for configuration documents, directly or through other members.
 
 use super::{ClusterNode, peer_handler::HOPS};
 use crate::membership::member_pages::PageFailure;

@@ -13,7 +13,7 @@ use std::sync::Weak;
 pub(super) const PAGE_PATH: &str = "/upstreams/order";
 
 impl ClusterNode {
-    /// Sends a drain order to all other live members. The page of each answer is a `DrainOutcome`.
+    /// Sends a command to begin or end an endpoint's drain to all other live members. The body of each answer is a `DrainOutcome`.
     pub async fn order_drain(&self, order: &DrainOrder) -> Vec<MemberAnswer> {
         let mut answers = self.ask_all_members(PAGE_PATH, &config::percent::encode(&json!(order).to_string())).await;
         for answer in &mut answers {

@@ -1,4 +1,4 @@
-//! Shares the keys of issuers between members, so that an issuer is asked by one node and not by all of them.
+//! Shares the signing keys of JWT issuers between cluster members, so that an issuer is asked by one node and not by all of them.
 
 use super::ClusterNode;
 use crate::live::{

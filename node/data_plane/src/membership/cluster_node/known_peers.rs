@@ -16,10 +16,11 @@ use std::{
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
-/// How often the known peers are stored: soon if there are new ones, because a node may stop shortly after its start; less often if new
-/// ones would replace others, or if the last write failed; and rarely if only the time has changed at which they were last seen.
+/// How often the known peers are saved to disk if there are new ones. It is short, because a node may stop soon after its start.
 const SAVE_INTERVAL_NEW: Duration = Duration::from_secs(1);
+/// How often the known peers are saved to disk if new ones would replace others, or if the last write failed.
 const SAVE_INTERVAL_FULL: Duration = Duration::from_secs(10);
+/// How often the known peers are saved to disk if only the time at which they were last seen has changed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 
 impl ClusterNode {

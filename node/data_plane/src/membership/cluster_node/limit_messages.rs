@@ -1,4 +1,4 @@
-//! Sends, receives and forwards messages about limits between nodes, and asks owners of keys for decisions.
+//! Sends, receives and forwards rate limit messages between nodes, and asks the node that owns a rate limit key whether to admit a request.
 
 use super::ClusterNode;
 use actors::limiter::{ClusterHandle, DecidedBy, HOPS_MAX, LimitCheck, REPLY_WANTED, RemoteVerdict};
@@ -61,12 +61,12 @@ impl ClusterHandle for ClusterNode {
     }
 }
 
-/// Result of asking another member for a decision.
+/// The result of asking the cluster member that owns a rate limit key whether to admit a request.
 pub(crate) enum RemoteDecisionResult {
     Decided(RemoteVerdict),
-    /// This node owns the key.
+    /// This node owns the rate limit key, so no other member is asked.
     OwnedHere,
-    /// The owner has not replied in time.
+    /// The member that owns the rate limit key has not replied in time.
     NoReply,
 }
 
@@ -103,7 +103,7 @@ impl ClusterNode {
         }
     }
 
-    /// Asks the owner of a key for a decision, and waits for the reply as long as the limit allows.
+    /// Asks the member that owns a rate limit key whether to admit a request, and waits for the reply as long as the limit allows.
     pub(crate) async fn request_decision(&self, check: &LimitCheck<'_>, strict: StrictMode) -> RemoteDecisionResult {
         let limit_key = self.limiter.limit_key(check.policy, check.key);
         let time_to_full = self.limiter.time_to_full(check.key, self.world.now()).as_micros();
@@ -137,7 +137,8 @@ impl ClusterNode {
         }
     }
 
-    /// Resets a key on all members, and waits for their confirmation. Returns the members that have not confirmed it.
+    /// Resets the usage of a rate limit key on all members, and waits for their confirmation. Returns the members that have not confirmed
+    /// it.
     pub async fn reset_key(&self, limit_key: LimitKey, window_start: WindowStart) -> Vec<Arc<str>> {
         let LimitKey { key, check, limit } = limit_key;
         let header = ItemHeader { key, check, limit, number: REPLY_WANTED };

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Interval at which the same line about the same thing may be logged again.
+/// The minimum time before an identical log line about the same subject is written again.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// The limit on log lines in one interval. A node logs fewer, even if everything fails.
@@ -14,7 +14,7 @@ const LINES_MAX: usize = 100;
 
 #[derive(Default)]
 pub(super) struct LogThrottle {
-    /// The last line about each thing, and when it was logged. Bounded by `LINES_MAX` for each interval.
+    /// The last log line about each subject, and when it was logged. Bounded by `LINES_MAX` for each interval.
     lines: BTreeMap<String, (String, Instant)>,
     /// When the current interval began, and how many lines were logged in it.
     span: Option<(Instant, usize)>,
@@ -22,7 +22,8 @@ pub(super) struct LogThrottle {
 }
 
 impl LogThrottle {
-    /// Returns `None` if the line is not to be logged, else how many were suppressed since the last one because there were too many.
+    /// Returns `None` if the log line is to be suppressed. Otherwise returns how many lines were dropped since the last one because there
+    /// were too many.
     pub(super) fn admit(&mut self, about: &str, line: &str, now: Instant) -> Option<usize> {
         if self.lines.get(about).is_some_and(|(before, at)| before == line && now.saturating_duration_since(*at) < INTERVAL) {
             return None;

@@ -67,13 +67,13 @@ impl MemberLog {
         }
     }
 
-    /// How long until there is something to report; `None` if there are no events.
+    /// How long until membership changes are due to be logged; `None` if there are none.
     pub(super) fn next_report_in(&self, now: Instant) -> Option<Duration> {
         let (first, latest) = self.pending?;
         Some((latest + QUIET).min(first + LONGEST).saturating_duration_since(now))
     }
 
-    /// Returns the reports that are due.
+    /// Returns the membership changes that are due to be logged, grouped by kind of event.
     pub(super) fn take_reports(&mut self, now: Instant) -> Vec<MemberReport> {
         let Some((_, latest)) = self.pending else { return Vec::new() };
         if self.next_report_in(now) != Some(Duration::ZERO) {
@@ -92,7 +92,7 @@ impl MemberLog {
         reports.into_iter().map(report).collect()
     }
 
-    /// Returns the events that are not logged yet, and how long the member was gone.
+    /// Returns the membership changes that are not logged yet, each with how long the member was gone.
     fn unreported_events(&self, now: Instant) -> impl Iterator<Item = (&Arc<str>, MemberEvent, Duration)> {
         let of_seen = self.members.iter().filter_map(move |(name, state)| {
             let (event, gone_for) = event_of(self.reported.get(name), *state, now)?;

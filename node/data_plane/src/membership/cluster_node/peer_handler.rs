@@ -188,7 +188,7 @@ impl ClusterNode {
         }
     }
 
-    /// Sends a question towards a member, over the nearest peer first, until one responds.
+    /// Sends an API request towards a cluster member, over the nearest peer first, until one responds.
     pub(super) async fn forward_ask(&self, from: Option<&str>, ask: AskRequest) -> Result<AskReply, PeerCallError> {
         let view = self.gossip.view();
         let mut last = PeerCallError::Unknown;
@@ -313,7 +313,7 @@ impl ClusterNode {
     }
 }
 
-/// Wraps a page that only peers ask for in a reply. `None` becomes a 404.
+/// Builds the reply to a peer's internal API request from its response body. `None` becomes a 404.
 fn reply_with(page: Option<Bytes>) -> AskReply {
     match page {
         Some(body) => AskReply { status: http::StatusCode::OK.as_u16().into(), content_type: String::new(), body },

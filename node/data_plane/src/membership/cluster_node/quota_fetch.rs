@@ -22,7 +22,7 @@ const ROWS_ENOUGH: usize = 5_000;
 /// The limit on rows in one reply with quota usage. Usage of keys that are left out is requested when the keys are used.
 const ROWS_MAX: usize = 40_000;
 
-/// Interval at which peers are asked that have not replied yet.
+/// The interval at which a starting node again requests quota usage from peers that have not replied yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The pause between two rounds of asking members whom they see, per member asked, so that a large cluster gets no more requests than a
@@ -33,12 +33,12 @@ const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PeerQuotas {
     Received,
-    /// The peer has just started as well, and waits for its own peers.
+    /// The peer has just started as well, and waits for the quota usage of its own peers.
     StillStarting,
 }
 
-/// Returns a page of quota usage for a peer: the first shard that is not in it, whether this node still waits for its own peers, and the
-/// rows.
+/// Returns one page of quota usage for a peer: the limiter shard at which the next page begins, whether this node still waits for its own
+/// peers' usage, and the usage rows.
 pub(super) async fn page(cluster_node: &ClusterNode, from: &str) -> Option<Bytes> {
     let from: usize = from.parse().ok().filter(|from| *from < SHARDS)?;
     let limiter = cluster_node.limiter.clone();
@@ -103,8 +103,8 @@ impl ClusterNode {
         }
     }
 
-    /// Fetches the usage of quotas from linked peers. Returns once all of them have replied, and one of them knew the usage, or all nodes
-    /// that this one knew before its start have started as well.
+    /// Fetches the usage of quotas from connected peers. Returns once all of them have replied, and one of them knew the usage, or all
+    /// nodes that this one knew before its start have started as well.
     async fn fetch_quotas(&self) {
         let mut results: BTreeMap<Arc<str>, PeerQuotas> = BTreeMap::new();
         loop {

@@ -1,9 +1,9 @@
-//! Keeps the records of this node and its peers equal.
+//! Keeps the replicated records (clients, API keys, certificates and so on) of this node and its peers in sync.
 //!
-//! A node sends each changed record to all of its links. A receiver forwards it to other regions, unless it knew the record already. Each
-//! batch carries the sender's root hash over all of its records. If that hash differs from this node's for longer than a batch is under
-//! way, this node fetches what it lacks: the hashes of branches, then of the leaves that differ, the versions in those leaves, and the
-//! records. The peer does the same, and then both have the same records.
+//! A node sends each changed record to all connected peers. A receiver forwards it to other regions, unless it knew the record already.
+//! Each batch carries the sender's root hash over all of its records. If that hash differs from this node's for longer than a batch is
+//! under way, this node fetches what it lacks: the hashes of branches, then of the leaves that differ, the versions in those leaves, and
+//! the records. The peer does the same, and then both have the same records.
 
 use super::{CertificateSource, ClusterNode, peer_handler::HOPS};
 use crate::records::{BatchResult, CatchUpReason, ReplicatedRecords};
@@ -32,7 +32,7 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Path prefix of the pages by which peers compare and fetch records.
+/// Path prefix of the internal API by which peers compare and fetch replicated records.
 pub(super) const PAGE_PREFIX: &str = "/records/";
 
 /// The limit on record batches that wait to be merged. Records of a batch that is dropped are fetched later.
@@ -41,7 +41,7 @@ const RECEIVED_MAX: usize = 256;
 /// How long the root hash of a peer's replicated records may differ from ours before they are compared. A batch may still be in transit.
 const UNDER_WAY: Duration = Duration::from_millis(250);
 
-/// Delay before a failed comparison is repeated.
+/// Delay before a failed comparison of replicated records with a peer is repeated.
 const COMPARE_AGAIN: Duration = Duration::from_secs(1);
 
 /// How long after the first peer has reported the root hash of its replicated records all other peers are assumed to have done so.
@@ -53,25 +53,25 @@ const JOINED_MAX: Duration = Duration::from_secs(30);
 /// How long a restarted node may take to catch up. It lacks only recent changes.
 const RESTARTED_MAX: Duration = Duration::from_secs(5);
 
-/// How long a member that is gone has to confirm that it has a record.
+/// How long a cluster member that seems to be down has to confirm that it has a replicated record.
 const GONE_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// How often this node's root hash is sent to one peer, even if it has not changed.
+/// How often the root hash of this node's replicated records is sent to one peer, even if it has not changed.
 const ROOT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Largest reply with records, in bytes. They take several times the space in memory.
+/// The largest reply to a peer with replicated records, in bytes. They take several times the space in memory.
 const REPLY_MAX: usize = 512 << 10;
 
-/// Largest reply with versions of records, in bytes.
+/// The largest reply to a peer that lists the versions of replicated records, in bytes.
 const VERSIONS_MAX: usize = 2 << 20;
 
 /// The limit on hash tree leaves or replicated records that one request asks a peer for.
 const ASKED_MAX: usize = 256;
 
-/// Interval at which a member is asked whether it has a record.
+/// Interval at which a cluster member is asked whether it has received a replicated record.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
-/// How many members are asked at the same time whether they have a record.
+/// How many cluster members are asked at the same time whether they have received a replicated record.
 const ASKED_AT_ONCE: usize = 64;
 
 /// The queue of batches of replicated records that peers have sent and that are not merged yet.
@@ -95,15 +95,15 @@ impl ReceivedBatches {
     }
 }
 
-/// Peers whose root hash differs from this node's.
+/// The peers whose replicated records differ from this node's, according to the root of their hash tree.
 #[derive(Default)]
 struct DifferingPeers {
-    /// Each such peer's root hash, and since when it has differed.
+    /// For each peer whose replicated records differ from this node's: their root hash, and since when it has differed.
     peers: BTreeMap<Arc<str>, (u128, Instant)>,
-    /// Hashes of this node and the peer after a comparison that brought no records. One node may have removed or refused a record that
-    /// the other still has, and comparing again would change nothing.
+    /// The root hashes of this node's and the peer's replicated records after a comparison that brought no new ones. One node may have
+    /// removed or refused a record that the other still has, and comparing again would change nothing.
     in_vain: BTreeMap<Arc<str>, (u128, u128)>,
-    /// When the first peer reported its hash.
+    /// When the first peer reported the root hash of its replicated records.
     heard: Option<Instant>,
 }
 
@@ -117,7 +117,8 @@ impl DifferingPeers {
         }
     }
 
-    /// Removes and returns a peer whose root hash has differed from `ours` for at least `UNDER_WAY`, with that hash.
+    /// Removes and returns a peer whose root hash of the replicated records has differed from `ours` for at least `UNDER_WAY`, with that
+    /// hash.
     fn due(&mut self, ours: u128, now: Instant) -> Option<(Arc<str>, u128)> {
         // The missing records may have come from another peer meanwhile.
         self.peers.retain(|_, (theirs, _)| *theirs != ours);
@@ -126,14 +127,15 @@ impl DifferingPeers {
         self.peers.remove(&peer).map(|(theirs, _)| (peer, theirs))
     }
 
-    /// Whether this node has the records of all peers that have reported, and had time to hear of the others.
+    /// Whether this node has the replicated records of all peers that have sent their root hash, and has waited long enough for the other
+    /// peers to do so.
     fn is_settled(&self, now: Instant) -> bool {
         self.peers.is_empty() && self.heard.is_some_and(|heard| now.saturating_duration_since(heard) >= ALL_PEERS_REPORT)
     }
 }
 
 impl ClusterNode {
-    /// Queues a batch. Never waits, because the link reads nothing else meanwhile.
+    /// Queues a peer's batch of replicated records for merging. Never waits, because the peer connection reads nothing else meanwhile.
     pub(super) fn receive_batch(&self, from: &PeerInfo, root: u128, batch: Bytes) {
         let mut waiting = self.received_batches.waiting();
         if waiting.len() < RECEIVED_MAX {
@@ -143,14 +145,14 @@ impl ClusterNode {
         self.received_batches.some.notify_one();
     }
 
-    /// Sends this node's root hash to a peer, which compares it with its own.
+    /// Sends the root hash of this node's replicated records to a peer, which compares it with its own.
     pub(super) fn send_root(&self, to: &str) {
         if let Some(environment) = self.environment() {
             self.peers.send_to_node(to, Frame::Records { root: environment.records.root(), batch: Bytes::new() });
         }
     }
 
-    /// Sends records that were changed on this node to all linked peers.
+    /// Sends replicated records that were changed on this node to all connected peers.
     pub fn send_records(&self, changed: &[Record]) {
         self.send_records_to(changed, |_| true);
     }
@@ -243,7 +245,7 @@ impl ClusterNode {
         differing.update(from, records.root(), root, self.world.now());
     }
 
-    /// Merges records of a peer, forwards those that are new, and sends the peer those that it lacks.
+    /// Merges replicated records from a peer, forwards those that are new, and sends the peer those that it lacks.
     async fn merge_records(&self, records: &Arc<ReplicatedRecords>, from: &Arc<str>, region: &str, batch: Bytes) -> BatchResult {
         let result = offload_in_order(&*self.world, WorkQueue::Records, {
             let records = records.clone();
@@ -262,7 +264,7 @@ impl ClusterNode {
         result
     }
 
-    /// Fetches all records that a peer has and this node lacks. Returns the peer's root hash.
+    /// Fetches all replicated records that a peer has and this node lacks. Returns the peer's root hash.
     async fn fetch_missing(&self, records: &Arc<ReplicatedRecords>, from: &Arc<str>) -> Result<u128, String> {
         if planted("nobody-compares") {
             return Ok(0);
@@ -350,7 +352,7 @@ impl ClusterNode {
         }
     }
 
-    /// Waits until other members have a record in its current version. Returns for each whether it has confirmed that.
+    /// Waits until other members have a replicated record in its current version. Returns for each whether it has confirmed that.
     pub async fn wait_for_replication(&self, id: RecordId, stamp: Hlc, region: bool, within: Duration) -> Vec<(Arc<str>, bool)> {
         let view = self.operator_view();
         let others = view.members.values().filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
@@ -390,14 +392,14 @@ impl ClusterNode {
         })
     }
 
-    /// Number of records of peers that were refused.
+    /// The number of replicated records from peers that this node has refused to merge.
     pub(crate) fn refused_records(&self) -> u64 {
         self.received_batches.refused.load(Relaxed)
     }
 }
 
-/// Returns how many of the requested records the peer has gone through, given the last one that it sent: a reply may be too small for
-/// all. If it sent none, it has none of them.
+/// Returns how many of the requested replicated records the peer has gone through, given the last one that it sent: a reply may be too
+/// small for all. If it sent none, it has none of them.
 fn count_answered(asked: &[RecordId], last: Option<RecordId>) -> usize {
     last.and_then(|last| asked.iter().rposition(|id| *id == last)).map_or(asked.len(), |at| at + 1)
 }

@@ -9,7 +9,7 @@ use cluster::{
 };
 use std::time::Duration;
 
-/// The pauses between retries of a question. Together they outlast the first attempts of both sides to dial.
+/// The pauses between retries of a request to another cluster member. Together they outlast the first attempts of both sides to reconnect.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(150), Duration::from_millis(350));
 const RETRIES: usize = 3;
 

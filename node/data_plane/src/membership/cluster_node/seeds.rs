@@ -5,12 +5,13 @@ use cluster::{gossip::Membership, lock, resolve};
 use config::{ColdCollect as _, SeedAddress};
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
-/// Interval of the search for unknown nodes, without and with a link. It never stops, because two halves of a cluster that have forgotten
-/// each other find each other only by this search.
+/// The interval of the search for unknown cluster nodes while this node is connected to no peer.
 const SEEK_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval of the search for unknown cluster nodes while this node is connected to a peer. The search never stops, because two halves
+/// of a cluster that have forgotten each other have no other way to find each other.
 const SEEK_INTERVAL_LINKED: Duration = Duration::from_secs(15);
 
-/// Addresses that one search uses at most.
+/// The most seed addresses that one search for unknown cluster nodes tries.
 const SEEDS_MAX: usize = 256;
 
 impl ClusterNode {

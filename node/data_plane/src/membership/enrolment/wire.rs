@@ -45,7 +45,8 @@ impl CertificateRequest {
 }
 
 impl EnrolmentGrant {
-    /// Converts the grant to its wire message. `peers` are addresses of members that the new node can connect to.
+    /// Converts the granted node certificate and keyring to their wire message. `peers` are addresses of members that the new node can
+    /// connect to.
     pub fn to_wire(&self, cluster: &str, peers: Vec<String>) -> EnrolReply {
         EnrolReply {
             cluster: cluster.to_string(),
@@ -61,7 +62,7 @@ impl EnrolmentGrant {
         }
     }
 
-    /// Reads a grant from its wire message. `region` is the region of the request.
+    /// Reads a granted node certificate and keyring from their wire message. `region` is the region of the request.
     pub fn from_wire(reply: EnrolReply, region: &str) -> Self {
         let signer = reply.signer.map(|signer| RegionAuthority {
             region: region.into(),

@@ -35,7 +35,7 @@ pub(super) struct Connection {
 }
 
 pub(super) struct Transport {
-    /// Copies between the socket and the library, whose tasks would otherwise keep the socket.
+    /// Copies bytes between the socket and the AMQP library, whose tasks would otherwise keep the socket open.
     copying: JoinSet<()>,
     handle: ConnectionHandle<()>,
     authorization: Option<Authorization>,
@@ -83,7 +83,7 @@ impl AmqpClient<'_> {
         step(format!("receiving from `{address}`"), builder.attach(&mut connection.session)).await
     }
 
-    /// Renews the token, and returns why the connection has ended.
+    /// Keeps renewing the AMQP connection's access token, if it has one, until the connection ends. Returns why it has ended.
     pub(super) async fn maintain(&self, connection: &mut Transport) -> AmqpFailure {
         let renewing = async {
             match &mut connection.authorization {

@@ -24,7 +24,8 @@ const VISITED_MAX: usize = 50_000;
 /// for two seconds.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// How many `SILENCE` periods in a row a command waits for dead letters that exist: if it lists them, and otherwise.
+/// How many receive timeouts (`SILENCE`) in a row an admin command tolerates while the broker still has dead letters. The first value is
+/// for listing them, the second for other commands.
 const SILENCES_MAX: (usize, usize) = (2, 20);
 
 impl AmqpClient<'_> {

@@ -1,4 +1,4 @@
-//! Sends messages without waiting for the one before, and tells each caller what the broker has said.
+//! Sends a queue's messages to an AMQP broker without waiting for earlier ones to be confirmed, and tells each caller the broker's outcome.
 
 use super::{AmqpClient, Ended, failure::AmqpFailure, messages};
 use crate::queues::{Outgoing, QueueRefusal};

@@ -18,8 +18,9 @@ use std::{
     time::SystemTime,
 };
 
-/// How long an assertion is valid, and how far the issuer's clock may be behind, in seconds.
+/// How long a JWT client assertion is valid, in seconds.
 const ASSERTION_LIFE: u64 = 300;
+/// How far the issuer's clock may be behind, in seconds. A client assertion's `nbf` is backdated by this much.
 const CLOCK_BEHIND_MAX: u64 = 60;
 
 #[derive(PartialEq)]

@@ -19,13 +19,13 @@ use tokio::sync::watch;
 
 /// How long the result of a token refresh is kept. The response with the new cookie may never have arrived.
 const RESULT_KEPT: Duration = Duration::from_secs(10 * 60);
-/// The duration from which a refresh counts as slow. Its requests may have gone without the result, which is then kept for as long as the
-/// session can last.
+/// The duration from which an OAuth token refresh counts as slow. The requests that waited for it may have ended without the result, which
+/// is then kept for as long as the session can last.
 const SLOW: Duration = Duration::from_secs(1);
 /// How long a token refresh that failed because the issuer was down is remembered. The session does not retry meanwhile.
 const FAILURE_KEPT: Duration = Duration::from_secs(10);
 
-/// The memory limit for refresh results. Beyond it, the results that would expire first are dropped.
+/// The memory limit for the cached results of OAuth token refreshes. Beyond it, the results that would expire first are dropped.
 const BYTES_MAX: usize = 32 << 20;
 const ENTRY_BYTES: usize = 512;
 

@@ -26,7 +26,7 @@ pub(super) struct TokenAnswer {
 /// Why the issuer's token endpoint has answered without tokens.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum TokenFault {
-    /// The code or the refresh token is not good any more.
+    /// The OAuth authorization code or refresh token is no longer valid.
     Refused,
     /// The issuer does not accept the application, which says nothing about the user.
     ClientRefused,
@@ -42,7 +42,8 @@ impl TokenAnswer {
         self.members[name].as_str().filter(|text| !text.is_empty())
     }
 
-    /// Reads the tokens of the answer into a grant without claims. Azure AD B2C sends no access token unless a scope names an API.
+    /// Reads the OAuth tokens from a token endpoint's response. The result has no user claims yet. Azure AD B2C sends no access token
+    /// unless a scope names an API.
     pub(super) fn grant(&self, kind: GrantKind, wall: SystemTime) -> Result<Grant, TokenFault> {
         if !self.status.is_success() || self.text("access_token").or(self.text("id_token")).is_none() {
             return Err(self.fault(kind));

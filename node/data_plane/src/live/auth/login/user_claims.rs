@@ -16,7 +16,8 @@ use serde_json::{Map, Value};
 type ClaimMap = Map<String, Value>;
 
 impl LiveLogin {
-    /// Adds the claims of the ID token and of the user info to the grant of a login. Fails unless all of them can be had.
+    /// Adds the claims from the ID token and the UserInfo endpoint to the result of an OpenID Connect login. Fails unless all of them can
+    /// be obtained.
     pub(super) async fn add_claims_of_login(
         &self,
         grant: &mut Grant,
@@ -36,8 +37,8 @@ impl LiveLogin {
         Ok(())
     }
 
-    /// Adds the available claims to the grant of a refresh, whose old token is already spent. `Err` if the issuer's answer ends the
-    /// session.
+    /// Adds the available user claims to the result of an OAuth token refresh, whose old refresh token is already spent. `Err` if the
+    /// issuer's answer ends the session.
     pub(super) async fn add_claims_of_refresh(
         &self,
         grant: &mut Grant,

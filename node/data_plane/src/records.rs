@@ -38,28 +38,30 @@ use tokio::sync::Notify;
 
 pub struct ReplicatedRecords {
     world: Arc<dyn World>,
-    /// This node's name, which records name as the place of a change.
+    /// This node's name, which replicated records carry as the origin of the changes made here.
     pub origin: Arc<str>,
     store: RecordStore,
-    /// Serialises writes of records to the disk, which may take any time. Taken before `state`, and never by code that only reads or
-    /// merges.
+    /// Serialises writes of replicated records to the disk, which may take any time. Taken before `state`, and never by code that only
+    /// reads or merges.
     write_lock: Mutex<()>,
     state: Mutex<RecordState>,
     /// Whether the disk has not responded for too long.
     hangs: AtomicBool,
     /// Wakes the [`RecordWriter`].
     work_available: Notify,
-    /// Notified after each attempt to write.
+    /// Notified after each attempt to write replicated records to disk.
     write_tried: Notify,
-    /// The hash over all records in `state.replica`. This and the next fields are copies that can be read while `state` is locked.
+    /// The hash over all replicated records in `state.replica`. This and the next fields are copies that can be read while `state` is
+    /// locked.
     root: Mutex<u128>,
     last_error: Mutex<Option<StoreError>>,
-    /// Used share of the space for records, in thousandths.
+    /// Used share of the space for replicated records, in thousandths.
     fill_ratio: AtomicU32,
-    /// Number of records that are not stored yet.
+    /// The number of replicated records that are not on disk yet.
     unwritten: AtomicUsize,
-    /// Number of the latest entry of the audit log, and of the latest one that is stored.
+    /// The sequence number of this node's latest audit log entry.
     audit_number: AtomicU64,
+    /// The sequence number of this node's latest audit log entry that is on disk.
     audit_number_on_disk: AtomicU64,
     /// Whether there was no space for the latest entry of the audit log.
     is_audit_full: AtomicBool,
@@ -68,18 +70,19 @@ pub struct ReplicatedRecords {
     documents: Mutex<BTreeMap<RecordId, ChangeRecord>>,
     /// The records of changes to configuration documents that this node may not have applied yet.
     unfollowed: Mutex<BTreeMap<RecordId, ChangeRecord>>,
-    /// Wakes the task that applies changes of documents.
+    /// Wakes the task that applies changes to configuration documents.
     pub document_changed: Notify,
-    /// The records of ACME accounts, orders and certificates. The next field wakes the task that acts on their changes.
+    /// The replicated records of ACME accounts, orders and certificates.
     acme: Mutex<BTreeMap<RecordId, Record>>,
+    /// Wakes the task that acts on changes to ACME accounts, orders and certificates.
     pub(crate) acme_changed: Notify,
-    /// Wakes the open streams of all sessions.
+    /// Notified when a token or a login session is revoked. Wakes the open streams of all login sessions.
     pub(crate) token_revoked: Arc<Notify>,
     backlogs: Mutex<BTreeMap<RecordId, backlogs::NodeBacklog>>,
     change_lock: Mutex<()>,
-    /// Whether this node started without any stored records. Other nodes may still have records that it made earlier.
+    /// Whether this node started without any replicated records on its disk. Other nodes may still have records that it made earlier.
     is_blank: bool,
-    /// Why this node may lack records of other nodes, and since when.
+    /// Why this node may lack replicated records that other nodes have, and since when.
     catching_up: Mutex<Option<(CatchUpReason, Instant)>>,
 }
 
@@ -88,56 +91,58 @@ pub struct ReplicatedRecords {
 pub enum CatchUpReason {
     /// The node has joined, or lost its disk, and may lack any record. It would refuse valid keys, and allows no changes.
     Joined,
-    /// The node was restarted, and lacks only what has changed since, such as revocations. Changes are allowed.
+    /// The node was restarted, and lacks only the replicated records that have changed since, such as revocations. Changes are allowed.
     Restarted,
 }
 #[derive(Default)]
 struct RecordState {
     replica: Replica,
-    /// Records that are in use and not stored yet.
+    /// The replicated records that are in effect and not on disk yet.
     unwritten: BTreeSet<RecordId>,
-    /// The records in `unwritten` that have shrunk or were removed. They are written first, because a full disk accepts nothing else.
+    /// The replicated records in `unwritten` that have shrunk or were removed. They are written first, because a full disk accepts nothing
+    /// else.
     smaller: BTreeSet<RecordId>,
-    /// The latest edits that lost against a concurrent one and are not stored yet.
+    /// The latest edits of replicated records that lost against a concurrent edit and are not on disk yet.
     unwritten_lost: VecDeque<LostEdit>,
-    /// Lost edits that are no longer kept and are still on the disk. Any beyond `LOST_MAX` are removed at the next start.
+    /// Edits of replicated records that lost a conflict and are no longer kept, but are still on the disk. Any beyond `LOST_MAX` are
+    /// removed at the next start.
     forgotten: VecDeque<LostEdit>,
-    /// Since when another process has been using the file that stores the records.
+    /// Since when another process has been using the file that stores the replicated records.
     in_use: Option<Instant>,
     /// The end of this node's part of the audit log.
     audit_tail: audit::AuditTail,
 }
 
-/// Why a record was not changed.
+/// Why a replicated record, such as a client or an API key, was not changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RecordWriteError {
     Refused(RecordRefusal),
     /// The disk failed.
     Disk(StoreError),
-    /// Another node may have a different record of that name.
+    /// This node has not received all replicated records yet, so another node may have a different one of that name.
     NotCaughtUp,
 }
 
-/// Result of merging a batch of another node.
+/// Result of merging a batch of replicated records from another node.
 #[derive(Default)]
 pub(crate) struct BatchResult {
-    /// Records that were new here.
+    /// The replicated records of a peer's batch that were new to this node.
     pub(crate) changed: Vec<Record>,
-    /// Newer records that the sender lacks.
+    /// Newer versions of replicated records, which the peer that sent the batch lacks.
     pub(crate) missing_at_sender: Vec<Record>,
-    /// Number of entries that were refused or unreadable.
+    /// The number of replicated records in a peer's batch that were refused or unreadable.
     pub(crate) refused: usize,
-    /// Why the last refused entry was refused; `None` if it was unreadable.
+    /// The reason for the last refusal of a replicated record in a peer's batch; `None` if that record was unreadable.
     pub(crate) why: Option<RecordRefusal>,
-    /// The last record of the batch, whether or not it was accepted.
+    /// The last replicated record of a peer's batch, whether or not it was accepted.
     pub(crate) last: Option<RecordId>,
 }
 
-/// Used share of the space, in thousandths, from which on a warning is logged.
+/// Used share of the space for replicated records, in thousandths, from which on a warning is logged.
 const NEARLY_FULL: u32 = 800;
 
 impl ReplicatedRecords {
-    /// Loads the records from the disk. Blocks.
+    /// Loads the replicated records from the disk. Blocks.
     pub fn open(world: Arc<dyn World>, site: &config::NodeConfig, keys: Arc<ApiKeyRegistry>) -> Self {
         let disk = world.disk();
         let is_new = site.state_dir.as_ref().is_some_and(|folder| disk.stamp(&folder.join(RECORDS_FILE)).is_err());
@@ -145,7 +150,7 @@ impl ReplicatedRecords {
         Self { is_blank: is_new || records.store.trouble().is_some(), ..records }
     }
 
-    /// Keeps records in memory only.
+    /// Creates a store that keeps replicated records in memory only.
     pub fn in_memory(world: Arc<dyn World>, origin: &str) -> Self {
         let disk = world.disk();
         Self::of(world, origin.into(), Arc::default(), |take| RecordStore::open(disk, None, take))
@@ -233,17 +238,17 @@ impl ReplicatedRecords {
         lock(&self.catching_up)
     }
 
-    /// Whether this node started without any stored records.
+    /// Whether this node started without any replicated records on its disk.
     pub(crate) fn is_blank(&self) -> bool {
         self.is_blank
     }
 
-    /// Locks out other changes on this node, for callers that check a record before they change it.
+    /// Locks out other changes to replicated records on this node, for code that checks a record before it changes it.
     pub fn lock_changes(&self) -> MutexGuard<'_, ()> {
         lock(&self.change_lock)
     }
 
-    /// Changes records, on the disk first. Blocks.
+    /// Edits replicated records, writing them to disk before they take effect. Blocks.
     pub fn write(&self, edits: Vec<RecordEdit>) -> Result<Vec<Record>, RecordWriteError> {
         if matches!(self.catching_up(), Some((CatchUpReason::Joined, _))) {
             return Err(RecordWriteError::NotCaughtUp);
@@ -300,7 +305,8 @@ impl ReplicatedRecords {
         }
     }
 
-    /// Merges a batch of another node. It takes effect before it is stored: a key that was revoked elsewhere is refused at once.
+    /// Merges a batch of replicated records from another node. It takes effect before it is stored: an API key that was revoked elsewhere
+    /// is refused at once.
     pub(crate) fn merge_batch(&self, batch: &[u8]) -> BatchResult {
         let wall = self.world.wall_time();
         let mut state = self.state();
@@ -367,12 +373,12 @@ impl ReplicatedRecords {
         self.fill_ratio.store(fill, Relaxed);
     }
 
-    /// Used share of the space for records, from 0 to 1.
+    /// Used share of the space for replicated records, from 0 to 1.
     pub fn fill(&self) -> f64 {
         f64::from(self.fill_ratio.load(Relaxed)) / 1_000.0
     }
 
-    /// Hash over all records, equal on nodes that have the same ones.
+    /// Hash over all replicated records, equal on nodes that have the same ones.
     pub(crate) fn root(&self) -> u128 {
         *lock(&self.root)
     }
@@ -405,13 +411,13 @@ impl ReplicatedRecords {
         look(&self.state().replica)
     }
 
-    /// Whether this node has a record in this version or a later one, and has stored it if it stores any.
+    /// Whether this node has a replicated record in this version or a later one, and has written it to disk if it keeps records there.
     pub(crate) fn is_durable(&self, id: RecordId, stamp: Hlc) -> bool {
         let state = self.state();
         state.replica.knows(id, stamp) && !state.unwritten.contains(&id)
     }
 
-    /// Why records cannot be stored; `None` if they can.
+    /// Why replicated records cannot be written to disk; `None` if they can.
     pub fn last_error(&self) -> Option<StoreError> {
         self.lock_error().clone()
     }
@@ -438,8 +444,8 @@ impl ReplicatedRecords {
 }
 
 impl RecordState {
-    /// Adds a record that has just been stored. If another node has changed it during the write, both changes are merged, which is
-    /// refused only if the result is too long; then the caller gets an error although its change is on the disk.
+    /// Adds a replicated record that has just been written to disk. If another node has changed it during the write, both changes are
+    /// merged, which is refused only if the result is too long; then the caller gets an error although its change is on the disk.
     fn apply_written(&mut self, written: Record, wall: SystemTime) -> Result<Record, RecordRefusal> {
         if !self.unwritten.contains(&written.id) || self.replica.get(written.id).is_none() {
             self.replica.load(&written);

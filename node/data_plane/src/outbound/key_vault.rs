@@ -42,7 +42,7 @@ pub struct KeyVault {
     world: RealWorld,
     environment: Arc<HashMap<String, String>>,
     secrets: Mutex<Secrets>,
-    /// Held while a vault is asked.
+    /// A lock that is held while secrets are fetched from Azure Key Vault.
     asking: Mutex<Asking>,
 }
 
@@ -94,7 +94,8 @@ impl KeyVault {
         lock(&self.secrets).mark_served(files.iter().filter_map(|file| VaultSecret::of_path(file)), self.world.now());
     }
 
-    /// After a failed start, makes reads return the values of secrets that were served last. Returns whether any of them differs.
+    /// After a failed start, reverts Key Vault secrets to the values that the last live configuration used. Returns whether any has
+    /// changed.
     pub fn return_to_served(&self) -> bool {
         lock(&self.secrets).return_to_served()
     }

@@ -119,7 +119,7 @@ impl KubernetesApi {
         answer(&sent.map_err(ApiError::Http)?)
     }
 
-    /// Reads the files that a request needs.
+    /// Reads the token file and the CA file for a request to the Kubernetes API server.
     async fn prepare(&self) -> Result<ApiConnection, ApiError> {
         let (address, _) = parse_url(&self.server.url).map_err(ApiError::Url)?;
         let world = self.world.clone();

@@ -38,9 +38,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Takes tokens from all keys or from none. The arguments of each key: the time between two tokens and the time that an empty bucket takes
-/// to fill, both in microseconds, the cost, and a sum of flags: 1 if a refusal is enforced, 2 if the bucket may be below empty, by 31 days at
-/// most, and 4 if the cost is taken whatever is left. Returns for each key whether it grants, and in how many microseconds its bucket is full.
+/// The Redis script that takes tokens from the buckets of all given rate limit keys or from none. The arguments of each key: the time
+/// between two tokens and the time that an empty bucket takes to fill, both in microseconds, the cost, and a sum of flags: 1 if a refusal
+/// is enforced, 2 if the bucket may be below empty, by 31 days at most, and 4 if the cost is taken whatever is left. Returns for each key
+/// whether it grants, and in how many microseconds its bucket is full.
 ///
 /// Lua counts in floats. Times start in 2026, so that they are exact to some nanoseconds; 0.01 covers the rounding.
 const TAKE: &str = r"
@@ -89,7 +90,7 @@ const REDIRECTS_MAX: u32 = 4;
 const RETRY_WAIT_MIN: Duration = Duration::from_millis(100);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// How often a connection is probed. One that passes the first of these probes counts as stable.
+/// How often a Redis connection is probed. One that passes the first of these probes counts as stable.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a connection is for.
@@ -111,10 +112,10 @@ pub struct RedisStore {
     changed: Notify,
 }
 
-/// A connection that has replied in time.
+/// A connection to a Redis server that has replied in time.
 struct RedisConnection {
     link: MultiplexedConnection,
-    /// Late replies in a row.
+    /// The number of consecutive Redis replies that were late.
     misses: AtomicU32,
     /// Why the connection was given up.
     failure: OnceLock<String>,
@@ -146,8 +147,8 @@ impl RedisStore {
         self.settings.load().is_some()
     }
 
-    /// Configures the connection for queues. `wait` is the longest wait of any queue. Without queues, the connection stays for the messages
-    /// that earlier ones have left.
+    /// Configures the Redis connection for queues. `wait` is the longest timeout of any queue. Without queues, the connection stays for the
+    /// messages that earlier queues have left.
     pub(crate) fn keep_for_queues(&self, settings: Option<&config::RedisConfig>, wait: Option<Duration>) {
         let wait = wait.or(self.settings.load().as_ref().map(|before| before.wait)).unwrap_or(PROBE_INTERVAL);
         self.configure(settings.map(|settings| config::RedisConfig { wait, ..settings.clone() }).as_ref());
@@ -211,7 +212,7 @@ impl RedisStore {
         self.connection.compare_and_swap(connection, None);
     }
 
-    /// Fills the bucket of one key again. Returns whether Redis has done so.
+    /// Refills the token bucket of one rate limit key. Returns whether Redis has done so.
     pub async fn reset_key(&self, limit: &str, key: KeyHash) -> bool {
         let (Some(settings), Some(connection)) = (self.settings.load_full(), self.connection.load_full()) else { return false };
         let name = limit_key(&settings, limit, key);
@@ -354,7 +355,7 @@ impl RedisStore {
     }
 }
 
-/// Why a server cannot count limits.
+/// Why a Redis server cannot be used for rate limits.
 enum ServerFailure {
     Failed(String),
     /// The server belongs to a Redis Cluster in which this other one has our keys.
@@ -386,13 +387,13 @@ fn redirect_target(to: &str, by: &RedisServer) -> Option<RedisServer> {
 }
 
 impl RedisConnection {
-    /// Counts a late reply and returns whether it was one too many. Requests that were sent together count as one.
+    /// Counts a late Redis reply, and returns whether that makes `MISSES_MAX` in a row. Requests that were sent together count as one.
     fn is_one_too_many(&self, before: u32) -> bool {
         self.misses.compare_exchange(before, before + 1, Relaxed, Relaxed).is_ok() && before + 1 == MISSES_MAX
     }
 }
 
-/// The seed with which nodes without a cluster hash the keys of limits. It is the same for all nodes with the same Redis password.
+/// The seed with which nodes without a cluster hash rate limit keys. It is the same for all nodes with the same Redis password.
 pub fn limiter_seed(settings: &config::RedisConfig) -> [u8; 16] {
     let mut hash = digest::Context::new(&digest::SHA256);
     hash.update(b"shoal limits ");

@@ -47,14 +47,14 @@ pub(crate) enum UploadBody {
     Empty,
     /// Sent once. This is the only copy.
     Once(Box<LimitedUpload>),
-    /// Sent once for each attempt, while the buffer still has all of it.
+    /// A request body that is sent again with each retry, while the buffer still has all of it.
     Replayable {
         kept: Arc<ReplayBuffer>,
         next: usize,
     },
 }
 
-/// What the request's context knows of a body that an attempt reads.
+/// The progress of a request body, shared between the request's context and the upstream attempt that reads the body.
 #[derive(Default)]
 pub(crate) struct UploadStatus {
     bytes: AtomicU64,
@@ -127,12 +127,13 @@ impl UploadStatus {
         self.is_waiting_for_caller() || self.failure().is_some()
     }
 
-    /// Lets the body pause. The response's idle timeout still bounds how long both sides may be silent.
+    /// Lets the caller pause its upload without counting as too slow. The response's idle timeout still bounds how long both sides may be
+    /// silent.
     pub(crate) fn allow_pauses(&self) {
         self.may_pause.store(true, Relaxed);
     }
 
-    /// Ends the body's permission to pause, because another attempt begins or the response is over.
+    /// Makes pauses in the caller's upload count against it again, because another upstream attempt begins or the response is over.
     pub(crate) fn forbid_pauses(&self) {
         self.may_pause.store(false, Relaxed);
     }
@@ -141,7 +142,7 @@ impl UploadStatus {
         self.may_pause.load(Relaxed)
     }
 
-    /// The deadline has passed while the caller was waited for. The caller was too slow, unless it may pause.
+    /// Handles a deadline that has passed during a wait for the request body: fails the upload as too slow, unless the caller may pause.
     pub(crate) fn deadline_passed(&self) {
         if !self.may_pause() {
             self.fail(UploadFailure::TooSlow);
@@ -219,7 +220,7 @@ impl LimitedUpload {
         }
     }
 
-    /// Shows a watcher the body as the caller sends it. To be called before any of that is read.
+    /// Adds an observer that sees the request body as the caller sends it. Must be called before any of the body is read.
     pub(crate) fn show_to(&mut self, watcher: Box<dyn BodyWatcher>) {
         self.watchers.push(watcher);
     }
@@ -393,7 +394,7 @@ struct ReplayState {
     rest: Option<Box<LimitedUpload>>,
     frames: VecDeque<Bytes>,
     size: usize,
-    /// The number of frames dropped because the body grew past `KEPT_MAX`.
+    /// The number of frames dropped from the retry buffer because the request body grew past `KEPT_MAX`.
     lost: usize,
     trailers: Option<HeaderMap>,
 }

@@ -80,7 +80,7 @@ pub struct Upstreams {
     pub(crate) used: Arc<first_use::UsedServices>,
 }
 
-/// Names of regions by the name of the service.
+/// The names of the regions in which a service is unhealthy, by service name.
 pub(crate) type UnhealthyRegions = BTreeMap<Arc<str>, BTreeSet<Arc<str>>>;
 
 impl Upstreams {

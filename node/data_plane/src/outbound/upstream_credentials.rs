@@ -25,7 +25,7 @@ use std::{
 
 /// The credentials of one service in one revision of the configuration.
 pub enum ServiceCredentials {
-    /// The same header for as long as the revision serves.
+    /// A credential header for endpoints whose value is fixed for as long as this configuration is live.
     Fixed { name: HeaderName, value: HeaderValue },
     Token {
         tokens: Arc<TokenKeeper>,

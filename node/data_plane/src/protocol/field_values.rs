@@ -1,4 +1,4 @@
-//! Values of the headers that tell about limits.
+//! Formats and parses the values of rate limit headers, such as `Retry-After`.
 
 use cluster::planted;
 use http::{HeaderMap, HeaderName, header};

@@ -72,7 +72,7 @@ pub enum RequestHeadError {
     ConnectionSpecific,
     /// A name with an underscore, which some endpoints read as a hyphen, on a listener that refuses it.
     Underscore,
-    /// A byte that no name may contain.
+    /// A header name contains an invalid byte.
     Name,
     /// White space around a value, which HTTP/2 does not trim.
     Value,

@@ -15,7 +15,7 @@ pub(crate) fn with_capacity(count: usize) -> HeaderMap {
     SPARE.take().filter(|spare| spare.capacity() >= count).unwrap_or_else(|| HeaderMap::with_capacity(count))
 }
 
-/// Keeps the memory of a map for the next one on this thread.
+/// Keeps the memory of a header map for the next one on this thread.
 pub(crate) fn recycle(mut headers: HeaderMap) {
     if headers.capacity() <= SPARE_MAX {
         headers.clear();

@@ -118,7 +118,7 @@ impl InterimResponses {
         self.waker.register(cx.waker());
     }
 
-    /// Returns the pending responses, and has later ones wake the task.
+    /// Returns the pending interim (1xx) responses, and has later ones wake the task.
     #[inline]
     pub(crate) fn take(&self, cx: &Context<'_>) -> Vec<Response<()>> {
         if !self.has_had_any.load(SeqCst) {

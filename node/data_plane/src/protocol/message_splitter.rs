@@ -174,7 +174,7 @@ pub(crate) struct ChunkScanner {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum ChunkPart {
-    /// Before the first digit of a size.
+    /// Before the first digit of a chunk size.
     #[default]
     Begin,
     Size,

@@ -28,7 +28,7 @@ pub struct ProblemDocument<'a> {
     pub extra: &'a [(&'a str, ProblemValue<'a>)],
 }
 
-/// The value of an extra member.
+/// The value of an extension member of a JSON error response (RFC 9457).
 #[derive(Clone, Copy, Debug)]
 pub enum ProblemValue<'a> {
     Text(&'a str),

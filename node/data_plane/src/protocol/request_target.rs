@@ -44,7 +44,7 @@ pub struct NormalPath<'a> {
 }
 
 impl<'a> NormalPath<'a> {
-    /// Wraps one of the [`PathReadings`] of a path, so that it is matched unchanged.
+    /// Wraps one of the ways in which an endpoint may interpret a path ([`PathReadings`]), so that it is matched unchanged.
     pub(crate) fn of_reading(reading: &'a str) -> Self {
         Self { text: reading.into(), unescaped: None, encoded_slash: false, semicolon: false, double_slash: false, double_escape: false }
     }

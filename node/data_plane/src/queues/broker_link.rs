@@ -32,7 +32,7 @@ pub(crate) struct Inbox {
     pub(crate) arrived: Vec<(Position, BrokerMessage)>,
     /// The settled messages, each with its failure if it is a dead letter.
     settled: Vec<(Position, Option<String>)>,
-    /// The position that the next arriving message gets. Its `file` counts the connections.
+    /// The queue position that the next message from the broker gets. Its `file` field holds the number of the broker connection.
     next: Position,
     /// The number of settled messages of which the broker has not been told yet.
     unsent: usize,

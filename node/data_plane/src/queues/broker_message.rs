@@ -22,7 +22,7 @@ const RAW_QUERY: &str = "http.raw_query";
 const AFFINITY: &str = "shoal.affinity";
 const SIGNATURE: &str = "shoal.signature";
 
-/// The longest id of a session that Service Bus takes.
+/// The length limit of a message's ordering group: the longest session id that Azure Service Bus accepts.
 const GROUP_LENGTH_MAX: usize = 128;
 
 /// Headers that are not delivered, because they describe a connection or the framing of a body, and a delivery has its own.
@@ -46,7 +46,7 @@ pub(crate) struct SigningKeys(Vec<hmac::Key>);
 /// What is needed to convert a broker message into a request, such as the signing keys and the default path.
 pub(crate) struct MessageReader<'a> {
     pub(crate) keys: &'a SigningKeys,
-    /// The path for a message that has no target.
+    /// The request path with which a broker message is delivered if it names none itself.
     pub(crate) path: &'a str,
     pub(crate) names_caller: &'a dyn Fn(&HeaderName) -> bool,
     pub(crate) wall: SystemTime,

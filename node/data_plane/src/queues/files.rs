@@ -29,8 +29,9 @@ pub(super) const LOCK: &str = "queue";
 
 const OWNER: &str = "owner";
 
-/// Empty files with these extensions stand for `is_paused` and `has_stream`.
+/// The extension of the empty file that marks a queue as paused (`is_paused`).
 const PAUSED: &str = "paused";
+/// The extension of the empty file that marks a queue as possibly having messages in Redis (`has_stream`).
 const STREAM: &str = "redis";
 
 const FILE_SIZE_MAX: u64 = 16 << 20;
@@ -38,7 +39,7 @@ const FILE_SIZE_MAX: u64 = 16 << 20;
 /// How many of a queue's files are kept although their messages are finished, so that their ids still reveal repeated requests.
 const FILES_KEPT: usize = 2;
 
-/// The number and size of the files for request states. Together they hold more states than a node remembers.
+/// The number and size of the files for the delivery states of queued requests. Together they hold more states than a node remembers.
 const STATE_FILES: (usize, u64) = (16, 512 << 10);
 
 /// The most bytes that compaction copies. A full queue copies its waiting messages into new files if they take at most an eighth of it.
@@ -60,7 +61,7 @@ pub struct QueueFiles {
     pub(super) waiting: MessageLog,
     pub(super) dead: MessageLog,
     states: MessageLog,
-    /// The request states of earlier runs, until the queue has taken them.
+    /// The delivery states of queued requests that were loaded from disk, until the queue has taken them.
     pub(super) restored: Vec<StateRecord>,
     moves: Moves,
     recent: RecentIds,
@@ -106,7 +107,7 @@ pub enum QueueRefusal {
     Unavailable,
     /// Storing was not confirmed, but the message may have been stored.
     Unconfirmed,
-    /// A status page has a ticket that no node knows for this caller.
+    /// The caller asks for the status of a queued request by an id (ticket) that no node knows for this caller.
     UnknownTicket,
     /// The node that may know the request's state does not answer.
     StateUnavailable,
@@ -366,7 +367,7 @@ impl QueueFiles {
         Ok(())
     }
 
-    /// Notices files that are gone, and makes room on a full disk.
+    /// Detects queue files that were deleted, and makes room on a full disk.
     pub(super) fn upkeep(&mut self) -> io::Result<()> {
         let disk = self.world.disk();
         self.books_file.check(&*disk);

@@ -12,10 +12,11 @@ use std::{
 };
 use tokio::{sync::watch, time::timeout};
 
-/// How long a command waits for its job before it replies. Less than the time that a member has for its reply.
+/// How long an operator's queue command waits for its background job before it replies. Less than the time that a cluster member has to
+/// reply.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// The number of jobs whose results are kept.
+/// The number of a queue's background jobs, such as replays of dead letters, whose results are kept.
 const KEPT_MAX: usize = 16;
 
 #[derive(Default)]

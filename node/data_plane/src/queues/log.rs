@@ -21,7 +21,7 @@ use std::{
 const CHUNK: usize = 256 << 10;
 const OPEN_FILES_MAX: usize = 8;
 
-/// How many files one check looks at.
+/// How many of a queue's log files are checked at a time for having been deleted or truncated.
 const CHECKED_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -34,7 +34,7 @@ pub(crate) struct Record {
     pub(crate) at: Position,
     pub(crate) attempts: u8,
     pub(super) is_finished: bool,
-    /// The encoded message, as a slice of the whole chunk that was read.
+    /// The encoded queue message, as a slice of the whole chunk that was read from its file.
     pub(crate) message: Bytes,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Record {
 pub(crate) struct Chunk {
     pub(crate) records: Vec<Record>,
     pub(crate) next: Position,
-    /// Bytes that belong to no record.
+    /// The damaged byte ranges of the queue file, which belong to no message record.
     damage: Vec<Range<u64>>,
 }
 
@@ -66,14 +66,14 @@ pub(super) struct MessageLog {
     files: BTreeMap<u64, LogFile>,
     /// The open files, each with its number and its identity on the disk.
     open: VecDeque<(u64, u64, Box<dyn DiskFile>)>,
-    /// The file that is appended to.
+    /// The number of the queue's log file that new messages are appended to.
     growing: Option<u64>,
     last_number: u64,
     /// The file number at which the next check for missing files begins.
     unchecked: u64,
     pub(super) counts: RecordCounts,
     pub(super) bytes: u64,
-    /// Whether `append` waits for stable storage.
+    /// Whether `append` waits until the messages are synced to disk.
     pub(super) is_synced: bool,
     /// The messages that delivery has read and not finished. It may have them in memory, so they are not lost with their file.
     pub(super) held: BTreeSet<Position>,
@@ -146,7 +146,7 @@ impl MessageLog {
         Ok(Some("its beginning is damaged, so none of its messages can be found; it stays as it is until you delete it".into()))
     }
 
-    /// Counts the records in the first `length` bytes of a file, and calls `seen` for them.
+    /// Counts the message records in the first `length` bytes of a queue file, and calls `seen` for them.
     fn count(&mut self, number: u64, length: u64, mut seen: impl FnMut(&Record)) -> io::Result<LogFile> {
         let mut file = LogFile { marker: self.files[&number].marker, length, ..LogFile::default() };
         let mut from = Position { file: number, offset: FILE_HEAD as u64 };
@@ -168,7 +168,8 @@ impl MessageLog {
         Ok(file)
     }
 
-    /// Replaces a file's entry and updates the log's totals. `before` and `length` are what the totals included for it.
+    /// Replaces the metadata of one queue file, and updates the totals over all files of the log. `before` and `length` are what the totals
+    /// included for it.
     fn set_file(&mut self, number: u64, file: LogFile, (before, length): (RecordCounts, u64)) {
         self.counts.records = self.counts.records - before.records + file.counts.records;
         self.counts.waiting = self.counts.waiting - before.waiting + file.counts.waiting;
@@ -199,7 +200,7 @@ impl MessageLog {
         Ok(())
     }
 
-    /// Whether the disk has the file under its name, and with all its bytes.
+    /// Whether the queue's log file with this number is still on disk, and was neither replaced nor truncated.
     fn is_in_place(&self, number: u64) -> io::Result<bool> {
         let is_same = |identity| self.open.iter().all(|(open, known, _)| *open != number || *known == identity);
         match self.world.disk().stamp(&self.path(number)) {
@@ -215,7 +216,8 @@ impl MessageLog {
         numbers.into_iter().try_for_each(|number| if self.is_in_place(number)? { Ok(()) } else { self.recount(number) })
     }
 
-    /// Releases the messages that delivery held before it started again, and recounts their damaged files.
+    /// Releases the queued messages that the delivery task had read before it restarted, and recounts those of their files that are
+    /// damaged.
     pub(super) fn release_held(&mut self) -> io::Result<()> {
         let numbers: BTreeSet<u64> = std::mem::take(&mut self.held).into_iter().map(|at| at.file).collect();
         let damaged: Vec<u64> =
@@ -302,7 +304,7 @@ impl MessageLog {
         self.files.last_key_value().map_or_else(Position::default, |(number, file)| Position { file: *number, offset: file.length })
     }
 
-    /// The next records that are not finished.
+    /// Reads the next messages that are still waiting from the queue's log.
     pub(super) fn read(&mut self, from: Position) -> io::Result<Chunk> {
         // Each round that fails leaves one file less to fail.
         for _ in 0..=self.files.len() {
@@ -389,7 +391,7 @@ impl MessageLog {
         self.growing = None;
     }
 
-    /// Deletes all files but the last `kept`, with what waits in them.
+    /// Deletes all of the log's files but the last `kept`, including their waiting messages.
     pub(super) fn delete_oldest(&mut self, kept: usize) -> io::Result<()> {
         for file in self.files.values_mut().rev().skip(kept) {
             self.counts.waiting -= std::mem::take(&mut file.counts.waiting);
@@ -444,7 +446,7 @@ impl MessageLog {
         !self.spare.is_empty()
     }
 
-    /// Shortens or deletes the files whose records are no longer counted.
+    /// Frees disk space by truncating or deleting the queue files whose message records are no longer counted.
     pub(super) fn free_spare(&mut self) -> io::Result<()> {
         while let Some(&(number, bytes)) = self.spare.last() {
             let freed = match self.files.get(&number).map(|file| file.length) {

@@ -28,7 +28,8 @@ pub(crate) struct Envelope {
     pub(crate) fingerprint: Option<NonZeroU32>,
 }
 
-/// The id and the fingerprint that version 0.2.0 gave the same request. Its keys may still be on the disk or in Redis.
+/// The message id and the fingerprint that shoal 0.2.0 gave the same queued request. That version's deduplication keys may still be on the
+/// disk or in Redis.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FormerKey {
     pub(crate) id: MessageId,

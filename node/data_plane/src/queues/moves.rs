@@ -33,7 +33,7 @@ impl Moves {
         self.originals.get(&at).copied().unwrap_or(at)
     }
 
-    /// Forgets the move of a finished message, and returns its current position.
+    /// Forgets that compaction has moved a queued message which is now finished, and returns its current position.
     pub(super) fn finish(&mut self, read_at: Position) -> Position {
         self.copies.remove(&read_at).inspect(|copy| _ = self.originals.remove(copy)).unwrap_or(read_at)
     }

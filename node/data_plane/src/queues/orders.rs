@@ -27,7 +27,7 @@ pub struct QueueOrder {
     pub job: Option<u64>,
 }
 
-/// What is done with the dead letters in a broker: with all, or with the one that has this id.
+/// An operator's command to list, replay or discard the dead letters in a broker. An id limits it to one of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DeadLetterOrder {
     List,
@@ -48,9 +48,9 @@ pub enum QueueAction {
     Move(String),
     /// Stops reporting the queued messages that the node with this name has left behind.
     Forget(String),
-    /// Asks how many messages the node's files have.
+    /// Asks how many of the queue's messages are on the node's disk.
     Count,
-    /// Asks for the state of a request, and whether its ticket and caller have this hash.
+    /// Asks for the delivery state of a queued request, and whether its status id (ticket) and its caller have this hash.
     State(String),
 }
 
@@ -74,7 +74,8 @@ impl QueueOrder {
         }
     }
 
-    /// Returns what members send each other: a [`QueueOrderResult`], except for `Count` and `State`, which have fields of their own.
+    /// Runs an operator's queue command, and returns the reply that cluster members exchange: a [`QueueOrderResult`], except for `Count`
+    /// and `State`, which have fields of their own.
     pub(super) async fn carry_out(self, queue: Arc<Queue>) -> Value {
         if matches!(self.action, QueueAction::Replay | QueueAction::Discard | QueueAction::Remove) {
             let job = self.job;
@@ -85,7 +86,8 @@ impl QueueOrder {
         self.answer(queue).await.unwrap_or_else(|error| json!(QueueOrderResult::failed(error)))
     }
 
-    /// Replays, discards or removes messages in chunks, so that new messages can be stored in between. Those that arrive meanwhile stay.
+    /// Replays or discards dead letters, or removes waiting messages, in chunks, so that new messages can be stored in between. Those that
+    /// arrive meanwhile stay.
     async fn take(self, queue: &Arc<Queue>, count: &JobCount) -> io::Result<()> {
         let id = self.message_id();
         let removes = self.action == QueueAction::Remove;

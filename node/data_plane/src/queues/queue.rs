@@ -65,7 +65,7 @@ pub struct Queue {
 struct Pending {
     messages: Vec<(NewMessage, Reply)>,
     bytes: usize,
-    /// The queue's size limit in bytes, by the configuration of the latest message.
+    /// The queue's size limit in bytes, as configured when the latest message arrived.
     size: u64,
 }
 
@@ -73,7 +73,7 @@ type Reply = oneshot::Sender<Result<Stored, QueueRefusal>>;
 
 #[derive(Clone, Default, Debug)]
 pub struct QueueStatus {
-    /// Whether the files have been read.
+    /// Whether the queue's files have been read.
     pub is_open: bool,
     pub waiting: u64,
     pub dead: u64,
@@ -93,15 +93,15 @@ pub struct QueueStatus {
     pub is_paused: bool,
     /// The name of the configuration document that owns the messages in the queue's files.
     pub owner: Option<Arc<str>>,
-    /// The position after the last message.
+    /// The position after the last message in the queue.
     pub(crate) end: Position,
     pub delivery: DeliveryStatus,
     /// Set while the queue is stored in a broker. The counts above then describe messages left over from a disk queue of the same name.
     pub broker: Option<BrokerStatus>,
-    /// Set when the node leaves. No delivery begins then.
+    /// Set when the node shuts down. No further deliveries of queued messages begin then.
     pub is_stopped: bool,
     pub last_error: Option<(SystemTime, String)>,
-    /// What the service has answered to deliveries since the start.
+    /// What the service has answered to deliveries of the queue's messages since the start.
     pub answers: RouteAnswers,
     logged: Option<Instant>,
 }
@@ -109,19 +109,20 @@ pub struct QueueStatus {
 #[derive(Clone, Copy, Default, Debug)]
 pub struct DeliveryStatus {
     pub in_flight: usize,
-    /// Whether outcomes wait to be recorded.
+    /// Whether results of message deliveries have yet to be recorded in the queue.
     pub is_recording: bool,
     /// Whether delivery is on hold because the service accepts no messages.
     pub is_held: bool,
-    /// Until when every message waits for a retry or for the end of a hold.
+    /// Until when no queued message can be delivered, because all wait for a retry or delivery to the service is on hold.
     pub idle_until: Option<Instant>,
     pub oldest: Option<SystemTime>,
 }
 
 #[derive(Clone, Copy, Default, Debug)]
 pub struct BrokerStatus {
-    /// Whether the last attempt to connect has failed, for sending and for receiving.
+    /// Whether the last attempt to connect to the broker for sending has failed.
     pub cannot_send: bool,
+    /// Whether the last attempt to connect to the broker for receiving has failed.
     pub cannot_receive: bool,
     /// The numbers of waiting messages and dead letters in the broker, if it reports them.
     pub counts: Option<(u64, u64)>,

@@ -1,4 +1,4 @@
-//! The ids that callers have chosen lately, so that a request that is sent again is not stored again.
+//! The message ids that callers have chosen lately, so that a request that is sent again is not queued again.
 
 use super::message::{Envelope, MessageId};
 use std::{
@@ -14,7 +14,7 @@ const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
 pub(super) struct RecentIds {
     /// The fingerprint and the file number of each recent message id.
     fingerprints: HashMap<MessageId, (NonZeroU32, u64)>,
-    /// The ids with the times at which they were stored, oldest first.
+    /// The recent message ids of a queue with the times at which they were stored, oldest first.
     order: VecDeque<(MessageId, SystemTime)>,
 }
 
@@ -37,7 +37,7 @@ impl RecentIds {
         self.fingerprints.get(&id).map(|(fingerprint, _)| *fingerprint)
     }
 
-    /// Forgets the ids in a file, because a request whose message may be lost has to be stored again.
+    /// Forgets the message ids in one queue file, because a request whose message may be lost has to be stored again.
     pub(super) fn forget_file(&mut self, number: u64) {
         self.fingerprints.retain(|_, (_, file)| *file != number);
         self.order.retain(|(id, _)| self.fingerprints.contains_key(id));

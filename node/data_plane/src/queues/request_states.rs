@@ -1,6 +1,7 @@
-//! What has become of the latest requests that have a status page.
+//! The delivery states of recent queued requests, for the status pages that their callers can poll.
 //!
-//! The node that stores a request keeps a hash of its ticket and its caller. The node that delivers it keeps the outcome under its id.
+//! The node that stores a request keeps a hash of its status id (ticket) and its caller. The node that delivers it keeps the outcome under
+//! its message id.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
@@ -8,7 +9,7 @@ use std::collections::{HashMap, VecDeque};
 /// The most request states that a node remembers. A request takes two entries if one node stores and delivers it.
 const ENTRIES_MAX: usize = 200_000;
 
-/// A key in 16 bytes, the kind of state, and the status in two bytes.
+/// A queued request's delivery state on disk: its lookup key in 16 bytes, the kind of state in one, and the HTTP status in two.
 pub(super) type StateRecord = [u8; 19];
 
 /// The state of a queued request. A greater state supersedes a lesser one.
@@ -24,7 +25,7 @@ pub(crate) enum RequestState {
 #[derive(Default)]
 pub(crate) struct RequestStates {
     by_key: HashMap<u128, RequestState>,
-    /// The keys of `by_key`, oldest first.
+    /// The keys of the request states in `by_key`, oldest first, for eviction.
     order: VecDeque<u128>,
     pub(super) unsaved: Vec<StateRecord>,
 }

@@ -28,9 +28,9 @@ pub(super) enum Found {
         is_finished: bool,
         attempts: u8,
     },
-    /// This many bytes belong to no record.
+    /// This many bytes of the queue file are damaged and belong to no message record.
     Damage(usize),
-    /// This many bytes are needed to decide what is there.
+    /// This many bytes of the queue file are needed to tell a message record from damage.
     Short(usize),
 }
 

@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 /// A part of a replicated ACME record, such as an account or a certificate. It is stored as JSON in one numbered group of the record.
 pub(crate) trait AcmeGroup: Serialize + DeserializeOwned {
-    /// The number of the record group that holds this type. Client and key records do not use it, so that no release shows a conflict as
-    /// theirs.
+    /// The number of the field group that holds this type in a replicated record. Client and API key records do not use the number, so that
+    /// no shoal release reports an edit conflict in this group as theirs.
     const NUMBER: u32;
 
     fn of(record: &Record) -> Option<Self> {
@@ -28,7 +28,7 @@ pub(crate) trait AcmeGroup: Serialize + DeserializeOwned {
     }
 }
 
-/// A private key that only nodes of the cluster can read. Listings of records leave out `sealed`.
+/// An encrypted private key that only nodes of the cluster can read. Listings of replicated records leave out the ciphertext, `sealed`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SealedKey {
     pepper: String,
@@ -68,9 +68,9 @@ pub(crate) struct StoredCertificate {
 #[serde(default)]
 pub(crate) struct OrderAttempt {
     pub(crate) by: Arc<str>,
-    /// Until when the attempt may still be running; 0 once it has ended.
+    /// Until when the attempt to get an ACME certificate may still be running; 0 once it has ended.
     pub(crate) running_until: u64,
-    /// The earliest time at which any node begins another attempt.
+    /// The earliest time at which any node begins another attempt to get the ACME certificate.
     pub(crate) next: u64,
     /// Attempts in a row that have not brought a certificate.
     pub(crate) failures: u32,
@@ -79,7 +79,7 @@ pub(crate) struct OrderAttempt {
     pub(crate) error: Option<String>,
     /// Whether an operator wants a new certificate although none is due.
     pub(crate) is_requested: bool,
-    /// Hashes of the last settings of `[acme]` with which attempts have failed.
+    /// Hashes of the last settings of `[acme]` with which attempts to get the certificate have failed.
     pub(crate) failed_with: Vec<u64>,
 }
 
@@ -88,7 +88,7 @@ pub(crate) struct OrderAttempt {
 pub(crate) struct OpenOrder {
     pub(crate) url: String,
     pub(crate) account: String,
-    /// When the order was placed, in seconds since 1970.
+    /// When the ACME order was placed, in seconds since 1970.
     pub(crate) placed: u64,
     /// The certificate's private key, stored before the CA is asked to issue the certificate.
     #[serde(flatten)]
@@ -140,7 +140,7 @@ pub(crate) fn name_id(directory: &str, name: &str) -> RecordId {
 }
 
 impl ReplicatedRecords {
-    /// Returns one group of an ACME record. Does not wait for other work on records.
+    /// Returns one part of a replicated ACME record, such as the account or the certificate. Does not wait for other work on records.
     pub(crate) fn acme_group<G: AcmeGroup>(&self, id: RecordId) -> Option<G> {
         G::of(lock(&self.acme).get(&id)?)
     }

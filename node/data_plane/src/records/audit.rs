@@ -24,7 +24,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// The number of the record group that holds an audit log entry. Such a record has no other group.
+/// The number of the field group that holds an audit log entry in a replicated record. Such a record has no other group.
 const ENTRY: u32 = 1;
 
 /// An entry of the audit log, as it is stored.
@@ -32,9 +32,9 @@ const ENTRY: u32 = 1;
 pub(crate) struct AuditEntry {
     /// When the node was started, in milliseconds since 1970.
     life: u64,
-    /// Number of the entry on its node, from 1 on. A node that has lost its records starts at 1 again.
+    /// The sequence number of the audit log entry on its node, from 1 on. A node that has lost its records starts at 1 again.
     number: u64,
-    /// Hash of the entry before it, in hexadecimal; empty for the first.
+    /// Hash of the previous audit log entry, in hexadecimal; empty for the first.
     before: String,
     when: u64,
     who: Arc<str>,
@@ -43,7 +43,7 @@ pub(crate) struct AuditEntry {
     from: Option<String>,
     /// The HTTP method and path of the admin API request.
     what: String,
-    /// Path of the resource that was created.
+    /// Path of the resource that the admin API request has created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     made: Option<String>,
     /// Old and new values of what was changed.
@@ -52,7 +52,7 @@ pub(crate) struct AuditEntry {
     status: u16,
 }
 
-/// A command that has just been carried out.
+/// An admin command that has just been carried out, for the audit log.
 pub struct AuditEvent {
     pub who: Arc<str>,
     pub from: Option<String>,
@@ -62,7 +62,7 @@ pub struct AuditEvent {
     pub status: u16,
 }
 
-/// The last entry of a node's own list, to which the next one is linked.
+/// This node's last audit log entry, to which the next one is linked by its hash.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct AuditTail {
     life: u64,
@@ -84,7 +84,7 @@ fn hash(content: &[u8]) -> String {
     digest::digest(&digest::SHA256, content).as_ref().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Returns the last entry of this node, as the one that its first entry after a start is linked to.
+/// Returns this node's last audit log entry, from which the hash chain continues after a start.
 pub(crate) fn find_tail(replica: &Replica, node: &str, wall: SystemTime) -> AuditTail {
     let own = replica.iter().filter(|record| record.kind == RecordKind::AUDIT);
     let own = own.filter_map(|record| {
@@ -134,8 +134,8 @@ pub fn record_event(records: &ReplicatedRecords, log: &AccessLog, event: AuditEv
     })
 }
 
-/// Returns up to `most` entries of all nodes, the latest first, each with the key that a next page starts `after`. Also returns the names
-/// of nodes whose lists have changed or missing entries.
+/// Returns up to `most` audit log entries of all nodes, the latest first, each with the cursor that a next page starts `after`. Also
+/// returns the names of nodes whose logs have changed or missing entries.
 pub fn page(records: &ReplicatedRecords, after: Option<&str>, most: usize) -> (Vec<(String, AuditLogEntry)>, Vec<String>) {
     records.with_replica(|replica| {
         let (mut lists, mut selected) = (BTreeMap::<Arc<str>, HashChain>::new(), BTreeMap::new());
@@ -159,13 +159,13 @@ pub fn page(records: &ReplicatedRecords, after: Option<&str>, most: usize) -> (V
     })
 }
 
-/// Returns an entry, the node that it was made on, and its stored form.
+/// Returns the audit log entry in a replicated record, the node that it was made on, and its stored form.
 fn read_entry(record: &Record) -> Option<(&Arc<str>, AuditEntry, &[u8])> {
     let group = record.groups.get(&ENTRY)?;
     Some((&group.origin, from_json(Some(&group.content))?, &group.content))
 }
 
-/// Returns a key by which entries sort as text, the latest first.
+/// Returns a key by which audit log entries sort as text, the latest first.
 fn sort_key(node: &str, entry: &AuditEntry) -> String {
     format!("{:016x}/{node}/{:016x}", u64::MAX - entry.when, u64::MAX - entry.number)
 }
@@ -184,14 +184,14 @@ fn shown_entry(node: &Arc<str>, entry: AuditEntry) -> AuditLogEntry {
     }
 }
 
-/// The entries of one node, by start time of the node and number.
+/// The hashes of one node's audit log entries, by the node's start time and the entry's sequence number.
 type HashChain = BTreeMap<(u64, u64), HashLink>;
 
-/// The hashes that link an entry to the one before it.
+/// The hashes that link an audit log entry to the one before it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct HashLink {
     own: u128,
-    /// Hash of the entry before it; `None` for the first.
+    /// Hash of the previous audit log entry; `None` for the first.
     before: Option<u128>,
 }
 
@@ -203,8 +203,8 @@ impl HashLink {
     }
 }
 
-/// Whether no entry was changed or is missing. The oldest entries expire, so the first one that is left is accepted as it is. The first
-/// entry after a restart has to be linked to a known entry, or to none.
+/// Whether no entry of a node's audit log was changed or is missing. The oldest entries expire, so the first one that is left is accepted
+/// as it is. The first entry after a restart has to be linked to a known entry, or to none.
 fn is_unbroken(list: &HashChain) -> bool {
     let known: HashSet<u128> = list.values().map(|link| link.own).collect();
     let mut before = None;

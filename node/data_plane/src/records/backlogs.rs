@@ -12,11 +12,11 @@ use config::{ColdCollect as _, ColdSort as _};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The number of the record group that holds a node's queue backlog. Client and key records do not use it, so that no release shows a
-/// conflict as theirs.
+/// The number of the field group that holds a node's queue backlog in a replicated record. Client and API key records do not use the
+/// number, so that no shoal release reports an edit conflict in this group as theirs.
 const GROUP: u32 = 21;
 
-/// The most queues of a node that fit into its backlog record.
+/// The most queues whose message counts fit into the replicated record of a node's backlog.
 const QUEUES_MAX: usize = 40;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -1,5 +1,5 @@
-//! Stores records that are not on the disk yet, and removes expired ones. Code that only reads or merges records never waits for it,
-//! because a disk may hang for any time.
+//! Stores replicated records that are not on the disk yet, and removes expired ones. Code that only reads or merges records never waits for
+//! it, because a disk may hang for any time.
 
 use super::{RecordState, RecordWriteError, ReplicatedRecords, keep_latest};
 use actors::runtime::background_task::BackgroundTask;
@@ -20,16 +20,16 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// The most records in one write to the disk.
+/// The most replicated records in one write to the disk.
 pub(super) const WRITTEN_AT_ONCE: usize = 4_096;
 
-/// Interval at which records are written again that the disk did not take.
+/// The retry interval for replicated records that could not be written to disk.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Longest time that an admin command waits until its entry in the audit log is stored.
 const AUDIT_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// A write that takes longer counts as hanging.
+/// The disk counts as hanging if a write of replicated records takes longer than this.
 const HANGS_AFTER: Duration = Duration::from_secs(15);
 
 pub struct RecordWriter(pub Arc<ReplicatedRecords>);
@@ -72,17 +72,17 @@ fn no_answer() -> StoreError {
     StoreError::Disk { file: RECORDS_FILE.into(), error: "the disk does not respond".into() }
 }
 
-/// The content of one write.
+/// The changes to replicated records that go to the disk in one write.
 struct WriteBatch {
-    /// Encoded records; `None` for those to be removed.
+    /// The encoded replicated records to write to disk; `None` for those to be removed.
     records: BTreeMap<RecordId, Option<Bytes>>,
     lost: VecDeque<LostEdit>,
     forgotten: VecDeque<LostEdit>,
 }
 
 impl RecordState {
-    /// Chooses the records for the next write. Records that have become smaller come first and alone, because a full disk takes nothing
-    /// else.
+    /// Chooses the replicated records for the next disk write. Records that have become smaller come first and alone, because a full disk
+    /// takes nothing else.
     fn next_batch(&mut self) -> WriteBatch {
         if !self.smaller.is_empty() {
             let some: Vec<RecordId> = self.smaller.iter().copied().take(WRITTEN_AT_ONCE).collect();
@@ -98,7 +98,7 @@ impl RecordState {
         records
     }
 
-    /// Marks records as stored. Those that have changed since the write began stay in `unwritten`.
+    /// Marks replicated records as written to disk. Those that have changed since the write began stay in `unwritten`.
     fn mark_written(&mut self, records: &BTreeMap<RecordId, Option<Bytes>>) {
         let now = self.encode_records(&records.keys().copied().collect::<Vec<_>>());
         for (id, written) in records {
@@ -119,7 +119,7 @@ impl RecordState {
 }
 
 impl ReplicatedRecords {
-    /// Stores some of the records that are not on the disk yet. Returns whether there are more that the disk may take. Blocks.
+    /// Stores some of the replicated records that are not on the disk yet. Returns whether there are more that the disk may take. Blocks.
     pub(super) fn write_batch(&self, remove_expired: bool) -> bool {
         let _at_work = self.write_lock();
         if remove_expired {
@@ -187,7 +187,8 @@ impl ReplicatedRecords {
         let _ = timeout(AUDIT_WAIT_MAX, stored).await;
     }
 
-    /// Updates the copies that are read without a lock on the state.
+    /// Updates two atomics that are read without locking `state`: the count of unwritten replicated records, and the number of the last
+    /// audit log entry on disk.
     pub(super) fn update_counts(&self, state: &RecordState) {
         self.unwritten.store(state.unwritten.len(), Relaxed);
         if !state.unwritten.contains(&state.audit_tail.id(&self.origin)) {

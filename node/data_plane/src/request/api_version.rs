@@ -5,7 +5,7 @@ use config::{ApiConfig, ApiVersion, RouteVersions, VersionSource};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use std::borrow::Cow;
 
-/// The capture of a match that has the version.
+/// The name of the capture in a route's path pattern that holds the API version.
 const CAPTURE: &str = "version";
 
 /// What is between the words of a media type.
@@ -25,7 +25,7 @@ pub(super) struct VersionRequest<'a> {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VersionError {
-    /// No source names a version, and the API has no default that the caller accepts.
+    /// The request names no API version, and the API has no default that the caller accepts.
     Missing {
         known: String,
     },
@@ -68,14 +68,14 @@ pub(super) fn choose_version(versions: &RouteVersions, request: VersionRequest<'
     }
 }
 
-/// The versions that the media types of a header name.
+/// The API versions that the media types of a header name.
 #[derive(Default)]
 struct MediaVersions {
-    /// The index and weight of the first existing version with the highest weight.
+    /// The index and `q` weight of the existing API version that the header weights highest. The first wins a tie.
     best: Option<(usize, f32)>,
-    /// The first named version that does not exist.
+    /// The first API version that the header names and that does not exist.
     unknown: Option<String>,
-    /// The indexes of the versions with `q=0`.
+    /// The indexes of the API versions that the caller refuses with `q=0`.
     refused: Vec<usize>,
 }
 

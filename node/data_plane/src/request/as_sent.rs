@@ -39,7 +39,7 @@ impl SentRequest {
         Box::new(Self { headers: Some(headers), replaced: parts.extensions.remove().unwrap_or_default() })
     }
 
-    /// Copies the headers that the route or shoal writes from `changed`, the upstream headers, into the saved request.
+    /// Copies the headers that the route or shoal writes from `changed`, the upstream headers, into the saved copy of the caller's request.
     #[cold]
     pub(super) fn take_written(&mut self, changed: &HeaderMap, live: &LiveRoute) {
         let edits = &live.route.request.headers;

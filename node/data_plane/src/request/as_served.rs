@@ -1,7 +1,7 @@
-//! The request as it will be served, which is what every guard judges.
+//! The request as it will be served, which is what every access check judges.
 //!
 //! A route may take several spellings of a path for one, change the method, open a file of another name, or translate to a protocol in
-//! which a field has two names. A guard that saw only what the caller has written would be passed by each of these.
+//! which a field has two names. A check that saw only what the caller has written would be bypassed by each of these.
 
 use super::{head::CheckedRequest, transform};
 use crate::{
@@ -19,7 +19,7 @@ use config::{Expression, ListenerConfig, Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, Method, request::Parts, uri::PathAndQuery};
 use std::borrow::Cow;
 
-/// The caller's method, and the one that the endpoint gets.
+/// The caller's HTTP method, and the one that the endpoint gets.
 #[derive(Clone, Copy)]
 pub(super) struct Methods<'a> {
     pub(super) sent: &'a Method,
@@ -119,13 +119,14 @@ impl FieldNames {
         one == other || self.0.iter().any(is_same)
     }
 
-    /// The values of a field, under each of its names.
+    /// Returns the values that a query string gives a gRPC field, under any of the field's names.
     pub(super) fn values<'q>(&'q self, query: &'q str, name: &'q str) -> impl Iterator<Item = Vec<u8>> + 'q {
         let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         pairs.filter(move |(own, _)| self.are_same(name, &String::from_utf8_lossy(&unescape(own)))).map(|(_, value)| unescape(value))
     }
 
-    /// The target without the caller's other names for the parameters that the route removes or sets.
+    /// Removes from the request target the query parameters that are aliases, by naming the same gRPC field, of those that the route
+    /// removes or sets.
     pub(super) fn without_other_names(&self, route: &Route, target: PathAndQuery) -> PathAndQuery {
         let edits = &route.request;
         let set = edits.query_set.iter().map(|(name, _)| name).chain(edits.query_templates.iter().map(|(name, _)| name));

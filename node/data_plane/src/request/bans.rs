@@ -13,7 +13,7 @@ pub(super) fn check(checked: &CheckedRequest<'_>, caller: Option<&Identity>, hoo
     if hooks.has_bans() { refuse(ban_caller(checked, caller), hooks) } else { Ok(()) }
 }
 
-/// Refuses a banned caller on a route, before anything waits. A session that waits for its refresh counts as verified.
+/// Refuses a banned caller on a route, before any asynchronous step. A login session that waits for its refresh counts as verified.
 #[inline(always)]
 pub(super) fn check_on_route(
     live: &LiveRoute,
@@ -29,7 +29,7 @@ pub(super) fn check_on_route(
     refuse(BanCaller { is_address_judged, route: Some(live.route.id.as_str()), ..known }, hooks)
 }
 
-/// Refuses a banned client whose identity is known only after a wait.
+/// Refuses a banned client whose identity is known only after an asynchronous check of its credential.
 pub(super) fn check_client(
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,

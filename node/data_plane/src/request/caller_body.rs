@@ -12,7 +12,7 @@ use std::{future::poll_fn, pin::Pin, time::Duration};
 /// How much of an unneeded body is read and discarded, so that the connection can carry another request.
 const DISCARDED_MAX: u64 = 64 * 1024;
 
-/// How long discarding may take.
+/// The timeout for reading and discarding an unneeded request body.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether the request has a body that nothing is going to read.

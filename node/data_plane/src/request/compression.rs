@@ -76,7 +76,8 @@ impl ResponseCompression {
         live.route.compress.then(|| Box::new(Self::of_request(&parts.method, &mut parts.headers)))
     }
 
-    /// Reads the caller's preferences, and writes the tags in its conditions as the endpoint knows them.
+    /// Reads `Accept-Encoding`, and removes shoal's compression suffixes from the ETags in `If-None-Match` and `If-Match`, because the
+    /// endpoint does not know them.
     fn of_request(method: &Method, headers: &mut HeaderMap) -> Self {
         let accepted = AcceptedCodings::of(headers);
         // A 304 has the caller use what it holds, so that must be in a coding which this request accepts.
@@ -119,8 +120,8 @@ impl ResponseCompression {
         response
     }
 
-    /// Returns the coding that the response should get. `length` is that of the original body, if it is known in advance. The head then
-    /// says at least that the response depends on `Accept-Encoding`.
+    /// Returns the content coding that the response should get. `length` is that of the original body, if it is known in advance. The head
+    /// then says at least that the response depends on `Accept-Encoding`.
     fn choose_coding(&self, status: StatusCode, length: Option<u64>, headers: &mut HeaderMap) -> Option<ContentCoding> {
         match status.as_u16() {
             304 => {
@@ -172,13 +173,14 @@ fn describe_coding(coding: ContentCoding, headers: &mut HeaderMap) {
     }
 }
 
-/// The tag of a response in this coding. `None` for weak and malformed tags.
+/// Returns the `ETag` of a response compressed in this coding, such as `"v1~gzip"`. `None` for weak and malformed ETags.
 fn with_suffix(tag: &HeaderValue, coding: ContentCoding) -> Option<HeaderValue> {
     let opaque = tag.to_str().ok()?.strip_prefix('"')?.strip_suffix('"')?;
     HeaderValue::try_from(format!("\"{opaque}~{}\"", coding.name())).ok()
 }
 
-/// Removes the suffixes of these codings from the tags of a field. Returns the field's lines as they were, if any had one.
+/// Removes the chosen compression suffixes, such as `~gzip`, from the ETags in a header. Returns the original values of the lines that had
+/// one.
 fn remove_suffixes(headers: &mut HeaderMap, name: HeaderName, is_removed: impl Fn(ContentCoding) -> bool) -> Vec<HeaderValue> {
     let header::Entry::Occupied(mut lines) = headers.entry(name) else { return Vec::new() };
     let mut changed = Vec::new();

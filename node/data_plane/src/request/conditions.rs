@@ -17,20 +17,20 @@ use config::{Expression, Input, InputValue, LimitName, RequestInputs, RequestVar
 use http::request::Parts;
 use std::{borrow::Cow, sync::Arc};
 
-/// The results of a route's expressions that later steps need.
+/// The results of a route's CEL expressions that later steps of the request need.
 #[derive(Default)]
 pub(crate) struct Evaluated {
-    /// The limits whose `when` is false, or that yield to another.
+    /// The limits that do not count this request, because their `when` condition is false or another limit replaces them.
     pub(super) exempt: Vec<LimitName>,
     values: Vec<(Arc<Expression>, String)>,
 }
 
-/// What an expression decides.
+/// What a route's CEL expression decides: access, whether a limit applies, or a computed value.
 #[derive(Clone, Copy)]
 pub enum ExpressionUse<'a> {
     Require,
     When(&'a LimitName),
-    /// A computed value, with the configuration key that has it: `request` or `response`.
+    /// The expression computes a value, such as a header's. Holds the route's configuration key that contains it: `request` or `response`.
     Value(&'static str),
 }
 
@@ -123,7 +123,7 @@ pub(super) fn hold(
     live.route.conditions().iter().all(|condition| request.judge(condition, ExpressionUse::Require, hooks) == Ok(true))
 }
 
-/// The limits that may turn out not to count a request whose caller is not known yet.
+/// Returns the route's limits from which a request may turn out to be exempt once its caller is identified.
 pub(super) fn maybe_exempt(live: &LiveRoute, checked: &CheckedRequest<'_>, parts: &Parts, hooks: &impl AdmitHooks) -> Vec<LimitName> {
     let request = Request { live, checked, parts, identity: None };
     let may_be_false = |when: &Arc<Expression>| when.reads_identity() || request.run(when, hooks, Expression::holds) == Ok(false);

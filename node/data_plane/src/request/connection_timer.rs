@@ -58,8 +58,9 @@ pub(crate) struct ConnectionTimer {
     completed_requests: AtomicU64,
     /// The body length of the request whose head hyper has read, until `guarded_stream.rs` takes it. 0 if there is none; see [`CHUNKED`].
     body: AtomicU64,
-    /// The target as the caller sent it, if hyper reads a changed one, and whether there is one.
+    /// The request target as the caller sent it, if hyper was given a rewritten one.
     target: Mutex<Vec<u8>>,
+    /// Whether hyper was given a rewritten request target, whose original is in `target`.
     target_changed: AtomicBool,
     /// When a write was first blocked, in nanoseconds since `began`; 0 while writes make progress.
     write_blocked_since: AtomicU64,
@@ -291,8 +292,8 @@ impl ConnectionTimer {
         self.response_late.load(Relaxed)
     }
 
-    /// A piece of an HTTP/2 response waits for the caller. On HTTP/1.1 a full socket shows that; on HTTP/2 a window may be closed while the
-    /// socket has room.
+    /// Records that a piece of an HTTP/2 response waits for the caller. On HTTP/1.1 a full socket shows that; on HTTP/2 a flow-control
+    /// window may be closed while the socket has room.
     pub(crate) fn response_held(&self) {
         self.held_responses.fetch_add(1, Relaxed);
     }
@@ -302,7 +303,7 @@ impl ConnectionTimer {
         self.released_pieces.fetch_add(1, Relaxed);
     }
 
-    /// Adds a response to those that are checked for occupying an endpoint.
+    /// Registers a response for the check that releases its endpoint if the caller stops reading.
     pub(crate) fn watch_response(&self, answer: Weak<dyn StalledResponse>) {
         let mut watched = self.watched_responses();
         let (answers, most) = &mut *watched;
@@ -426,7 +427,7 @@ impl ConnectionTimer {
         self.in_head.load(Relaxed)
     }
 
-    /// Gives an expired connection time for a response that says so.
+    /// Restarts the connection's timer, even if it has expired, so that there is time to send an error response.
     pub(crate) fn restart_for_rejection(&self) {
         self.expired.store(0, Relaxed);
         self.since.store(self.nanos(self.world.now()), Relaxed);
@@ -458,7 +459,7 @@ impl ConnectionTimer {
         now.saturating_duration_since(since) >= self.write_stall(bounds)
     }
 
-    /// Returns the next deadline if it is before the one that is set.
+    /// Returns the connection's next deadline if it is before `armed`, the one that its timer is set to.
     pub(crate) fn earlier_deadline(&self, bounds: &ListenerBounds, armed: Instant) -> Option<Instant> {
         self.next_deadline(bounds).map(|(then, _)| then).filter(|then| *then < armed)
     }

@@ -182,8 +182,8 @@ impl RequestContext {
         // Dropping `self` reports the request.
     }
 
-    /// The caller's connection or stream has ended before the response. To leave is how callers end a response without a length, so that
-    /// is an error only if it `lacks_declared_bytes`.
+    /// Records that the caller's connection or stream has ended before the response. Callers end a response without a length by
+    /// disconnecting, so that is an error only if it `lacks_declared_bytes`.
     #[cold]
     pub(crate) fn note_cut(&mut self, lacks_declared_bytes: bool) {
         match self.connection.response_cut() {

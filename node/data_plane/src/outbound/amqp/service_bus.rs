@@ -28,8 +28,9 @@ use tokio::time::{sleep, timeout};
 /// The lifetime of a token derived from a shared key. A new token is sent after a third of this time.
 const KEY_TOKEN_LIFE: Duration = Duration::from_secs(3_600);
 
-/// The bounds of the time between two renewals of locks. A lock lasts between 5 seconds and 5 minutes.
+/// The shortest time between two renewals of Service Bus message locks. A lock lasts between 5 seconds and 5 minutes.
 const RENEWAL_MIN: Duration = Duration::from_millis(500);
+/// The longest time between two renewals of Service Bus message locks.
 const RENEWAL_MAX: Duration = Duration::from_secs(20);
 
 /// The status with which the Service Bus management link reports that there are no messages. `LOCK_LOST` reports a lost lock.
@@ -42,17 +43,17 @@ pub(super) const DEAD_LETTER_DESCRIPTION: &str = "DeadLetterErrorDescription";
 
 pub(super) struct Authorization {
     client: MgmtClient,
-    /// The last token that was put to `$cbs`.
+    /// The last access token that was sent to `$cbs`, the authorisation address of Azure Service Bus.
     token: Secret,
 }
 
-/// Renews the locks of all messages that one link holds.
+/// Renews the Service Bus locks of all messages that one AMQP link holds.
 pub(super) struct Locks {
     /// The management client that renews the locks. `None` after its link has failed.
     client: Option<MgmtClient>,
-    /// How long a lock lasts.
+    /// How long a Service Bus message lock lasts.
     lasts: Duration,
-    /// When the oldest lock was taken or last renewed.
+    /// When the oldest Service Bus message lock was taken or last renewed.
     since: Instant,
     pub(super) due: Instant,
 }
@@ -67,7 +68,7 @@ impl AmqpClient<'_> {
         self.put_token(&mut authorization).await.map(|()| authorization)
     }
 
-    /// Puts each new token to `$cbs`. Returns why one was refused.
+    /// Sends each new access token to `$cbs`, the authorisation address of Azure Service Bus. Returns why one was refused.
     pub(super) async fn stay_authorized(&self, authorization: &mut Authorization) -> AmqpFailure {
         loop {
             authorization.token = self.next_token(Some(&authorization.token)).await;
@@ -81,7 +82,7 @@ impl AmqpClient<'_> {
         format!("sb://{}/{}", self.settings.host, self.settings.address)
     }
 
-    /// Returns the token that follows `last`, once it is due.
+    /// Returns the Service Bus access token that follows `last`, once it is due.
     async fn next_token(&self, last: Option<&Secret>) -> Secret {
         let world = &*self.outbound.world;
         let AmqpSignIn::SharedKey { name, key } = &self.settings.sign_in else {
@@ -189,7 +190,7 @@ fn shared_access_signature(audience: &str, name: &str, key: &Secret, ends: Syste
 }
 
 impl Locks {
-    /// Learns from a message how long locks last.
+    /// Learns from a received message how long Service Bus message locks last.
     pub(super) fn note(&mut self, message: &Message<AnyBody>, is_first: bool, world: &dyn World) {
         if let Some(until) = messages::annotated_time(message, "x-opt-locked-until") {
             self.lasts = until.duration_since(world.wall_time()).unwrap_or_default();
@@ -199,13 +200,15 @@ impl Locks {
         }
     }
 
-    /// Returns the time between two lock renewals. `lasts` comes from two clocks, so only a third of it is used.
+    /// Returns the time between two renewals of message locks: a third of their duration, because that is computed from two clocks, the
+    /// broker's and this node's.
     fn interval(&self) -> Duration {
         (self.lasts / 3).clamp(RENEWAL_MIN, RENEWAL_MAX)
     }
 }
 
-/// The tag of a delivery is a UUID as .NET lays it out, with its first three numbers little-endian.
+/// Converts an AMQP delivery tag to a Service Bus lock token. The tag is a UUID in .NET's layout, with its first three numbers
+/// little-endian.
 fn lock_token(tag: &[u8]) -> Option<Uuid> {
     let mut bytes = <[u8; 16]>::try_from(tag).ok()?;
     for number in [0..4, 4..6, 6..8] {
@@ -230,7 +233,7 @@ struct Peek {
     count: i32,
 }
 
-/// The number of messages that a peek has found.
+/// The number of messages that a Service Bus peek request has found.
 struct Peeked(usize);
 
 impl Request for Peek {

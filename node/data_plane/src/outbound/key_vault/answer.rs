@@ -24,7 +24,7 @@ pub(super) struct Failure {
 pub(super) enum FailureExtent {
     /// The vault has answered, and the failure concerns only this secret.
     Secret,
-    /// The vault's other secrets would fail, too. The vault may have said for how long.
+    /// The failure affects all secrets of the vault. Holds the time to wait, if the vault has given one.
     Vault(Option<Duration>),
     /// The vault was not asked, because it has just failed.
     NotAsked,

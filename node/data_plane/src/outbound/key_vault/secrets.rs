@@ -20,14 +20,16 @@ const SECRETS_MAX: usize = 1_000;
 /// A secret that nothing has looked at for this long is forgotten. Those of the served configuration are looked at every second.
 const UNUSED_MAX: Duration = Duration::from_secs(300);
 
-/// The first and the longest pause after a failure.
+/// The initial backoff after a failed fetch of a Key Vault secret.
 const RETRY_MIN: Duration = Duration::from_secs(1);
+/// The longest backoff after a failed fetch of a Key Vault secret.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// The longest `Retry-After` that is followed.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
-/// A read of a secret that has no value yet waits for this many further attempts at its vault, each after at most `WAITED_PAUSE_MAX`.
+/// The number of retries that a read waits for when a Key Vault secret has no value yet.
 const WAITED_ATTEMPTS: u32 = 2;
+/// The longest backoff that a read waits for when a Key Vault secret has no value yet.
 const WAITED_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How often unchanged copies of secrets are written to disk again, so that their age is about right after a restart.
@@ -40,26 +42,26 @@ pub(super) struct Secrets {
     entries: BTreeMap<VaultSecret, Entry>,
     /// The pauses after failures, by the host of the vault.
     pauses: BTreeMap<String, Pause>,
-    /// When the copies on the disk have to be written.
+    /// When the copies of Key Vault secrets next have to be written to disk.
     keep_at: Option<Instant>,
-    /// How often any value has changed.
+    /// How often the value of any Key Vault secret has changed.
     changes: u64,
 }
 
 struct Entry {
     /// The secret's current value, which reads return.
     copy: Option<SecretCopy>,
-    /// The value that the last read has returned.
+    /// The value that the last read of this secret has returned.
     read: Option<Secret>,
-    /// The value with which a configuration was last served.
+    /// The secret's value that the latest live configuration has used.
     served: Option<SecretCopy>,
     /// A value of this secret with which the node could not start.
     refused: Option<Secret>,
     /// When the secret is fetched next. `None` for a copy from the disk that this process has not asked for.
     due: Option<Instant>,
-    /// Why the last attempt has failed, and how many have in a row.
+    /// Why the last fetch of the secret has failed, and how many have in a row.
     failure: Option<(String, u32)>,
-    /// The count in `Secrets::changes` when this secret's value was set.
+    /// The count of changes to all secrets, `Secrets::changes`, when this secret's value was set.
     changed: u64,
     used: Instant,
 }
@@ -69,7 +71,7 @@ impl Entry {
         Self { served: copy.clone(), copy, read: None, refused: None, due: None, failure: None, changed: 0, used: now }
     }
 
-    /// Whether the secret's current value differs from the one that was served.
+    /// Whether the secret's current value differs from the one that the latest live configuration has used.
     fn is_ahead(&self) -> bool {
         self.served.as_ref().zip(self.copy.as_ref()).is_some_and(|(served, copy)| served.value != copy.value)
     }

@@ -18,7 +18,7 @@ use std::{
 pub(super) enum OutageScope {
     /// The failure probably affects all requests to the Kubernetes API server.
     Server,
-    /// This Service only: it does not exist, or the node may not read it.
+    /// The failure affects only this Kubernetes Service: it does not exist, or the node may not read it.
     Service,
 }
 
@@ -66,7 +66,7 @@ impl OutageLog {
         }
     }
 
-    /// Forgets the trouble of a Service that is not followed any more.
+    /// Forgets the outage of a Kubernetes Service that no longer has to be watched.
     pub(super) fn forget(&self, service: &KubernetesService) {
         self.lock().remove(service);
     }
@@ -76,7 +76,7 @@ impl OutageLog {
     }
 }
 
-/// Records that a Service is not followed. Returns the line to log, unless the outage has been logged already.
+/// Records that the pods of a Kubernetes Service cannot be watched. Returns the line to log, unless the outage has been logged already.
 fn begin(
     troubled: &mut BTreeMap<KubernetesService, OutageScope>,
     service: &KubernetesService,
@@ -95,7 +95,7 @@ fn begin(
     })
 }
 
-/// Records that a Service is followed again. Returns the line to log if that ends an outage.
+/// Records that the pods of a Kubernetes Service are watched again. Returns the line to log if that ends an outage.
 fn end(troubled: &mut BTreeMap<KubernetesService, OutageScope>, service: &KubernetesService) -> Option<String> {
     match troubled.remove(service)? {
         OutageScope::Service => Some(format!("kubernetes: the pods of {service} are followed again")),

@@ -47,8 +47,8 @@ impl PodWatches {
         Self { world, watches: Mutex::default(), outages: Arc::default() }
     }
 
-    /// Follows the Services that this configuration names, and waits a while until the pods of new ones are known. Those that are followed
-    /// already go on, because their configuration still serves.
+    /// Watches the Kubernetes Services that this configuration names, and waits a while until the pods of new ones are known. Existing
+    /// watches continue, because their configuration is still live.
     pub async fn begin(&self, gateway: &GatewayConfig) {
         let Some(api) = &gateway.kubernetes else { return };
         let new: Vec<_> = {

@@ -24,17 +24,17 @@ const POLL: Duration = Duration::from_secs(2);
 const RETRY_WAIT_MIN: Duration = Duration::from_millis(500);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The longest wait while the node may not watch. Each attempt is a line in the audit log of Kubernetes.
+/// The longest backoff while the node lacks the permission to watch a Service. Each attempt is a line in the audit log of Kubernetes.
 const FORBIDDEN_WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// After this many refusals in a row, the node assumes that it lacks the permission to watch the Service. An API server that has just
 /// started refuses everything for a moment.
 const REFUSALS_MAX: u32 = 3;
 
-/// Says when a Service has to be read again.
+/// Signals when a Kubernetes Service has to be fetched again from the API server.
 #[derive(Default)]
 pub(super) struct ServiceReads {
-    /// The ports that the configuration names.
+    /// The ports of the Kubernetes Service that the configuration names.
     wanted: ArcSwap<Vec<KubernetesServicePort>>,
     due: Notify,
 }

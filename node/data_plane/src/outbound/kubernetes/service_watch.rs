@@ -14,13 +14,13 @@ use serde_json::Value;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::sleep};
 
-/// How many slices one response lists. Each has up to 1,000 pods, and usually 100.
+/// The number of EndpointSlices in one page of a list. Each has up to 1,000 pods, and usually 100.
 const PAGE: usize = 20;
 
 /// After this time the API server ends a watch. Then everything is read again.
 pub(super) const WATCH_DURATION: Duration = Duration::from_secs(300);
 
-/// The duration of a watch for a Service that does not exist, whose creation may change no slice.
+/// The duration of a watch for a Kubernetes Service that does not exist, whose creation may change no EndpointSlice.
 const MISSING_WATCH_DURATION: Duration = Duration::from_secs(15);
 
 const RETRY_WAIT_MIN: Duration = Duration::from_millis(200);
@@ -33,7 +33,7 @@ pub(super) struct ServiceWatch {
     pods: watch::Sender<Option<Arc<ServicePods>>>,
     outages: Arc<OutageLog>,
     reads: Arc<ServiceReads>,
-    /// Whether a slice that cannot be used has been logged. Only the first one is.
+    /// Whether an EndpointSlice that cannot be used has been logged. Only the first one is.
     has_warned: bool,
 }
 

@@ -9,7 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a connection is reused before the token is read again. This is also less than proxies let a connection be idle.
+/// How long a connection to the Kubernetes API server is reused before the service account's token is read again. This is also less than
+/// proxies let a connection be idle.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
 const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";

@@ -21,7 +21,8 @@ const RESPONSES_ALLOWANCE: usize = 128 << 20;
 pub(super) struct BoundedStream {
     purpose: RedisPurpose,
     stream: BoxStream,
-    /// How many bytes may still come. Each byte that is written allows one more, because a reply is shorter than its command.
+    /// How many more bytes Redis may send. On the connection for rate limits, each byte that is written allows one more, because a reply is
+    /// shorter than its command.
     allowance: usize,
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct RedisDialer<'a> {
 /// A server to connect to.
 pub(super) struct RedisTarget {
     pub(super) server: RedisServer,
-    /// The host in the configured `address` that has led to this server.
+    /// The host in the configured Redis `address`, which has led to this server directly or by a redirection.
     pub(super) configured: Arc<str>,
 }
 

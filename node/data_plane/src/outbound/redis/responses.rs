@@ -145,7 +145,7 @@ impl SharedKey {
         Ok(TierAnswer::Nothing)
     }
 
-    /// Renews the lock until the fetch has ended, and then writes its result.
+    /// Renews the Redis lock of a cache fetch until the fetch has ended, and then writes its result to Redis.
     async fn hold_lock(self, lock: i64, mut ended: oneshot::Receiver<FetchResult>) {
         let result = loop {
             match timeout(RENEW_INTERVAL, &mut ended).await {
@@ -180,7 +180,7 @@ impl SharedKey {
         script.invoke_async::<i64>(&mut self.connection.link.clone()).await.is_ok()
     }
 
-    /// Encrypts an item for Redis. Its cache key is authenticated with the content, so that no response can be moved to another.
+    /// Encrypts a cache entry for Redis. Its cache key is authenticated with the content, so that no response can be moved to another key.
     fn seal(&self, key: CacheKey, item: &SharedItem) -> Vec<u8> {
         let random = [(); 2].map(|()| self.world.random_u64().to_le_bytes());
         let nonce: [u8; NONCE_LEN] = std::array::from_fn(|at| random.as_flattened()[at]);

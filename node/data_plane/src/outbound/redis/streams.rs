@@ -104,10 +104,11 @@ const NO_CONNECTION: &str = "there is no connection to Redis";
 /// An entry of a Redis stream: its id and its fields.
 type StreamEntry = (String, Vec<Vec<u8>>);
 
-/// Which entries are read.
+/// Which entries of a Redis stream are read.
 #[derive(Clone, Copy)]
 enum Source {
-    /// Reads as the consumer group: new entries from `>`, or from an id on those that this consumer has read before.
+    /// Reads a Redis stream as the consumer group: new entries with the id `>`, or else this consumer's pending entries from the given id
+    /// on.
     Group,
     Abandoned,
     All,
@@ -119,19 +120,19 @@ pub struct RedisQueue<'a> {
     pub world: &'a dyn World,
 }
 
-/// One connection, and the names of the stream and of its dead letters.
+/// A Redis connection, and the keys of a queue's two streams: its messages and its dead letters.
 struct Streams {
     link: MultiplexedConnection,
     keys: [String; 2],
 }
 
-/// What a node keeps while it reads, also across connections.
+/// The state of this node as a consumer of a queue's Redis stream. It outlives connections.
 struct Reader<'a> {
     consumer: &'a str,
     held: BTreeMap<Position, String>,
     settled: Vec<(String, String)>,
     upkeep_at: Instant,
-    /// Where the search for abandoned entries goes on; `None` until the next upkeep.
+    /// The cursor of the scan for Redis stream entries that their consumer has abandoned; `None` until the next periodic scan.
     cursor: Option<String>,
     /// The cursor for re-reading this node's own pending entries: those read before a restart, or sent in a reply that never arrived.
     own: Option<String>,
@@ -146,7 +147,7 @@ impl RedisQueue<'_> {
         Ok(Streams { link: connection.link.clone(), keys: [key(""), key(":dead")] })
     }
 
-    /// Whether the first connection is on its way.
+    /// Whether the first connection to Redis is still being opened.
     fn is_connecting(&self) -> bool {
         !self.store.is_connected() && self.store.last_failure.load().is_none()
     }
@@ -195,7 +196,7 @@ impl RedisQueue<'_> {
         }
     }
 
-    /// Follows the length of the stream, and reads from it if `receives`. `consumer` is the name of the node.
+    /// Tracks the length of the queue's Redis stream, and reads from it if `receives`. `consumer` is the name of the node.
     pub(crate) async fn run(&self, consumer: &str, receives: bool) -> Infallible {
         let (held, settled) = Default::default();
         let mut reader = Reader { consumer, held, settled, upkeep_at: self.world.now(), cursor: None, own: None, has_group: false };
@@ -294,7 +295,7 @@ impl RedisQueue<'_> {
 }
 
 impl Streams {
-    /// Reads up to `most` entries of a stream. Also returns where to go on, unless there are no more.
+    /// Reads up to `most` entries of a Redis stream. Also returns the cursor for the next read, unless there are no more.
     async fn read(
         &mut self,
         key: &str,

@@ -19,7 +19,7 @@ pub(crate) struct UsedServices {
     added: Notify,
 }
 
-/// Reports the first connection of one upstream, so that its service's actors are woken.
+/// Reports the first connection to an endpoint, so that the actors (background tasks) of its idle service are started.
 pub(crate) struct FirstUse {
     service: ServiceName,
     used: Arc<UsedServices>,
@@ -27,7 +27,7 @@ pub(crate) struct FirstUse {
 }
 
 impl UsedServices {
-    /// Waits until a resting service may have been used.
+    /// Waits until an idle service, whose actors are not running, may have opened a connection.
     pub(crate) async fn wait(&self) {
         self.added.notified().await;
     }
@@ -42,7 +42,8 @@ impl FirstUse {
         Self { service: service.clone(), used: used.clone(), has_happened: AtomicBool::new(false) }
     }
 
-    /// Reports the service as used, unless that has been done. To be called after a connection has been counted.
+    /// Reports the service as used so that its actors are started, unless that has been done. To be called after a connection has been
+    /// counted.
     pub(super) fn note(&self) {
         // With the fence in `expect`: either its caller sees the connection, or the flag is seen here.
         fence(SeqCst);
@@ -52,8 +53,8 @@ impl FirstUse {
         }
     }
 
-    /// Makes the upstream's next connection report its service as used again. Afterwards the calling function has to check for open
-    /// connections.
+    /// Makes the next connection to the endpoint wake its idle service again. The calling function then has to check for connections that
+    /// are already open.
     pub(crate) fn expect(&self) {
         self.has_happened.store(false, SeqCst);
         fence(SeqCst);

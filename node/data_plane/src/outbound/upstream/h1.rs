@@ -68,8 +68,9 @@ pub struct UpstreamH1 {
     interims: Option<Arc<InterimResponses>>,
     /// Whether the connection has been idle before. Only then can its loss be due to the endpoint's idle timeout.
     pub(super) is_reused: bool,
-    /// The pool's ticks at which the connection was opened and last returned.
+    /// When the connection was opened, in ticks of the pool's coarse clock.
     pub(super) opened_at: u32,
+    /// When the connection was last returned to the pool, in ticks of the pool's coarse clock.
     pub(super) idle_since: u32,
     /// The tick at which a request last took the connection.
     pub(super) taken_at: u32,
@@ -79,7 +80,8 @@ pub struct UpstreamH1 {
     pub(super) caller: Option<CallerAddresses>,
     /// Whether a request has authenticated the connection, as with NTLM. It then never serves another caller.
     pub(super) is_private: bool,
-    /// Where a private connection waits for the next request of its caller. Without an owner it is closed.
+    /// The downstream connection that this one is pinned to, as with NTLM, and where it waits for the next request. A pinned connection
+    /// without an owner is closed.
     pub(super) owner: Option<Box<ConnectionOwner>>,
     permit: UpstreamPermit,
 }

@@ -25,7 +25,7 @@ use std::{
 pub struct Outage {
     /// The endpoint and its service, as written in log lines.
     endpoint: String,
-    /// Whether the last connection failed. Checked without a lock, so that successful connections are cheap.
+    /// Whether the last attempt to connect to the endpoint failed. Checked without a lock, so that successful connections are cheap.
     is_ongoing: AtomicBool,
     history: Mutex<OutageHistory>,
     events: Arc<EventLog>,
@@ -34,7 +34,7 @@ pub struct Outage {
 /// The last failure of a service, and which of its failures have been logged.
 #[derive(Default)]
 pub(crate) struct OutageHistory {
-    /// The error and time of the last connection; `None` if it succeeded.
+    /// The error and time of the last attempt to connect to the endpoint; `None` if it succeeded.
     last: Option<(Arc<str>, Instant)>,
     log: FailureLog,
 }

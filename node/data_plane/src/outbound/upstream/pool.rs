@@ -70,7 +70,7 @@ pub struct Upstream {
     pub(crate) first_use: FirstUse,
 }
 
-/// When an endpoint was retired.
+/// When an endpoint was removed from its service, and how long its requests may drain.
 #[derive(Clone, Copy)]
 struct Retirement {
     since: Instant,
@@ -103,7 +103,7 @@ struct PooledH2 {
     /// The caller that the connection's PROXY header has named.
     caller: Option<CallerAddresses>,
     opened: u32,
-    /// The tick at which the connection was last seen with a request in flight.
+    /// The tick of the pool's coarse clock at which the connection was last seen with a request in flight.
     used: u32,
 }
 

@@ -15,7 +15,7 @@ use http::{HeaderValue, Request, header};
 use http_body_util::Full;
 use std::sync::Arc;
 
-/// The number of bytes of a body that are checked.
+/// The number of bytes of a health probe's response body that are checked.
 const BODY_MAX: usize = 64 * 1024;
 
 /// Identifies probes in the logs of endpoints.

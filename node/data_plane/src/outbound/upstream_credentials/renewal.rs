@@ -6,19 +6,19 @@
 use cluster::backoff::backoff;
 use std::time::{Duration, Instant};
 
-/// The shortest time between two fetches. Azure's metadata service asks for it.
+/// The shortest time between two fetches of an access token. Azure's metadata service asks for it.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// The longest time between two attempts while fetches fail.
+/// The longest backoff between failing fetches of an access token.
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// The longest time between two failing fetches while there is no token, or soon will be none.
+/// The longest time between two failing fetches while there is no access token, or soon will be none.
 const RETRY_MAX_URGENT: Duration = Duration::from_secs(15);
 
 /// The longest time that a token endpoint can ask to be left alone.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
-/// The shortest time between two fetches because endpoints refuse the token. A new token may be refused as well.
+/// The shortest time between two fetches of an access token that are caused by endpoints refusing it. A new token may be refused as well.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The renewal schedule of an access token: its lifetime and the time of the next fetch. There is one fetch at a time.
@@ -26,9 +26,9 @@ const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct TokenRenewal {
     token: Option<TokenLife>,
     fetch_at: Instant,
-    /// Failed fetches in a row.
+    /// The number of consecutive failures to fetch an access token.
     failures: u32,
-    /// The last time that an endpoint's refusal caused a fetch.
+    /// When a fetch was last triggered by an endpoint refusing the access token.
     refused_at: Option<Instant>,
 }
 
@@ -38,12 +38,12 @@ pub(super) struct TokenLife {
     pub(super) ends: Instant,
 }
 
-/// When a failed fetch can be repeated.
+/// When a failed fetch of an access token can be repeated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum RetryAdvice {
-    /// Soon, because the cause is likely to pass.
+    /// Retry the token request soon, because the cause of its failure is likely to pass.
     Soon,
-    /// Seldom: the request itself was refused, and only a change of settings somewhere will help.
+    /// Retry at long intervals: the token request itself was refused, and only a change of settings somewhere will help.
     Seldom,
     /// Not before the server's `Retry-After` is over.
     After(Duration),
@@ -85,7 +85,7 @@ impl TokenRenewal {
             };
     }
 
-    /// An endpoint has refused the token. Returns whether this makes a new one due.
+    /// Records that an endpoint has refused the access token. Returns whether this makes a new one due.
     pub(super) fn refused(&mut self, now: Instant) -> bool {
         let is_recent = self.refused_at.is_some_and(|at| now.saturating_duration_since(at) < REFUSAL_INTERVAL);
         let is_due = !is_recent && self.failures == 0 && self.fetch_at > now;

@@ -21,7 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a fetch may take.
+/// The timeout for fetching an access token.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest response that is read. Tokens with many claims have some kilobytes.

@@ -18,10 +18,10 @@ use std::{
 };
 use tokio::{sync::watch, time::timeout};
 
-/// How long a request waits for the first token.
+/// How long a request waits for its service's first access token.
 pub(crate) const TOKEN_WAIT: Duration = Duration::from_secs(5);
 
-/// How many requests can wait for the first token at a time.
+/// How many requests can wait for a service's first access token at a time.
 const WAITING_MAX: usize = 10_000;
 
 /// Holds the current access token and its renewal schedule. It outlives the task that renews the token.
@@ -35,7 +35,7 @@ struct TokenState {
     renewal: TokenRenewal,
     /// The `Authorization` value with the latest token, which may have expired.
     authorization: Option<HeaderValue>,
-    /// Why the last fetch has failed, and when. `None` once a fetch has succeeded.
+    /// Why the last fetch of an access token has failed, and when. `None` once a fetch has succeeded.
     error: Option<(Arc<str>, Instant)>,
 }
 
@@ -113,7 +113,7 @@ impl TokenKeeper {
         });
     }
 
-    /// Why the last fetch has failed.
+    /// Why the last fetch of an access token has failed.
     pub(crate) fn last_error(&self) -> Option<Arc<str>> {
         self.state.borrow().error.as_ref().map(|(what, _)| what.clone())
     }
@@ -133,7 +133,8 @@ impl TokenKeeper {
         self.state.send_if_modified(|state| state.bare_token() == Some(token.reveal()) && state.renewal.refused(now));
     }
 
-    /// Adds the token to a request, unless its route has set `Authorization`. Returns `false` if there is no token at the moment.
+    /// Adds the access token to an upstream request, unless its route has set `Authorization`. Returns `false` if there is no token at the
+    /// moment.
     pub(crate) fn attach(&self, headers: &mut HeaderMap, now: Instant) -> bool {
         if headers.contains_key(header::AUTHORIZATION) {
             return true;
@@ -142,8 +143,8 @@ impl TokenKeeper {
         token.map(|token| headers.insert(header::AUTHORIZATION, token)).is_some()
     }
 
-    /// Waits for a token and adds it to a request. Returns false after `within`, or as soon as the next fetch is known to come later than
-    /// that.
+    /// Waits for an access token and adds it to an upstream request. Returns false after `within`, or as soon as the next fetch is known to
+    /// come later than that.
     pub(crate) async fn wait_and_attach(&self, headers: &mut HeaderMap, world: &dyn World, within: Duration) -> bool {
         if self.state.receiver_count() > WAITING_MAX {
             return false;
@@ -155,7 +156,8 @@ impl TokenKeeper {
         self.attach(headers, world.now())
     }
 
-    /// Has the token renewed if the endpoint has refused it. `headers` are those of the request. By now there may be another token.
+    /// Triggers a renewal of the access token if the endpoint has refused it with a 401. `headers` are those of the request, whose token
+    /// may have been replaced by now.
     pub(crate) fn response_received(&self, status: StatusCode, headers: &HeaderMap, world: &dyn World) {
         if status == StatusCode::UNAUTHORIZED {
             let sent = headers.get(header::AUTHORIZATION);

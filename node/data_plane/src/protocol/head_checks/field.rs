@@ -3,7 +3,7 @@
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(super) enum FieldKind {
-    /// No special meaning: it is passed on.
+    /// A header without a special meaning to the gateway, which is passed on.
     Ordinary,
     Host,
     ContentLength,

@@ -20,7 +20,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Pieces below this size, in bytes, are joined; larger ones are kept as they are.
+/// Buffered pieces of an HTTP/2 body below this size, in bytes, are joined; larger ones are kept as they are.
 const JOINED_MAX: usize = 4 * 1024;
 
 /// A stream that uses up its window in less than this may be limited by it. If the round trip is longer, a larger window would hardly help.
@@ -94,8 +94,9 @@ struct BodyStreamState {
     end: Option<BodyEnd>,
     /// The number of bytes of the declared length that are still to be read.
     left: Option<u64>,
-    /// The number of bytes read since the window was last used up, and when that was.
+    /// The number of bytes read since the stream's flow-control window was last used up.
     bytes_read: u64,
+    /// When the stream's flow-control window was last used up.
     window_used_at: Option<Instant>,
 }
 
@@ -192,7 +193,7 @@ impl BodyStreamState {
 #[derive(Default)]
 struct BufferedData {
     pieces: VecDeque<Bytes>,
-    /// Small pieces that follow `pieces`.
+    /// Small pieces of body data, joined into one buffer. They come after those in `pieces`.
     joined: BytesMut,
 }
 

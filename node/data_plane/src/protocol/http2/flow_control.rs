@@ -23,7 +23,7 @@ pub struct WindowBudget {
 }
 
 impl WindowBudget {
-    /// No window grows while the budget is frozen. That is for a node that is short of memory.
+    /// Stops or resumes the growth of all HTTP/2 flow-control windows. It is stopped on a node that is short of memory.
     pub(crate) fn set_frozen(&self, is_frozen: bool) {
         self.is_frozen.store(is_frozen, Relaxed);
     }

@@ -29,7 +29,7 @@ struct Gathered {
     written: usize,
     /// Whether `io` was written to since its last flush.
     is_unflushed: bool,
-    /// Whether `io` has had no room. Nothing is gathered then, so that the codec notices a caller that does not read.
+    /// Whether a write to `io` has blocked. No writes are buffered then, so that the HTTP/2 codec notices a caller that does not read.
     is_blocked: bool,
 }
 

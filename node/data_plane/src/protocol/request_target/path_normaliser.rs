@@ -116,7 +116,7 @@ struct PathNormaliser {
     segment: usize,
     /// Whether the last path segment contains something that an endpoint may take for a delimiter.
     divided: bool,
-    /// Whether that segment was a dot segment, so that the slash after it is dropped, too.
+    /// Whether the last path segment was `.` or `..`, so that the slash after it is dropped, too.
     resolved: bool,
     encoded_slash: bool,
     semicolon: bool,

@@ -10,8 +10,9 @@ use super::{
 use config::percent::escaped_byte;
 use std::borrow::Cow;
 
-/// The most readings of one path, and the most bytes that they may have together.
+/// The limit on the number of ways in which endpoints may interpret one request path.
 const READINGS_MAX: usize = 256;
+/// The limit on the total size of all interpretations of one request path, in bytes.
 const BYTES_MAX: usize = 512 << 10;
 
 /// The transformations that servers may apply to a path, such as decoding escapes or merging slashes. Each returns `None` for no change.
@@ -44,9 +45,10 @@ const STEPS: [fn(&str) -> Option<String>; 15] = [
 
 #[derive(Debug)]
 pub(crate) struct PathReadings {
-    /// All readings of the path. The first is the path without any step applied. Each begins with a slash.
+    /// All ways in which endpoints may interpret the request path. The first is the path without any transformation. Each begins with a
+    /// slash.
     pub(crate) all: Vec<String>,
-    /// Whether a `..` in one of the readings leads above the root.
+    /// Whether a `..` in any interpretation of the request path leads above the root.
     pub(crate) leaves_root: bool,
 }
 
@@ -74,9 +76,9 @@ impl PathReadings {
 
 /// The prefix that a path keeps however an endpoint decodes or normalises it. It is found without listing those interpretations.
 pub(crate) struct StableStart {
-    /// The common prefix: whole segments, without a trailing slash.
+    /// The prefix that all interpretations of the request path share: whole segments, without a trailing slash.
     pub(crate) prefix: String,
-    /// Whether a reading may have a `..`.
+    /// Whether an endpoint may find a `..` segment in the path, depending on how it decodes it.
     pub(crate) may_climb: bool,
 }
 

@@ -24,7 +24,7 @@ pub(super) const HTTP_BODY_DATA: u32 = 2;
 pub(crate) enum StreamForm {
     /// A JSON array.
     Array,
-    /// A message in each line.
+    /// Newline-delimited JSON: one gRPC message in each line.
     Lines,
     /// Server-sent events.
     Events,
@@ -81,7 +81,7 @@ pub enum BadAnswer {
     NoStatus,
     /// A stream of raw bytes has failed or ended early. Its format has no way to tell an error from data.
     Partial,
-    /// The method promises one message, and the endpoint has sent none or several.
+    /// The gRPC method is defined to return one message, and the endpoint has sent none or several.
     Count,
 }
 
@@ -238,7 +238,8 @@ pub(crate) struct AnswerStream {
     has_begun: bool,
     /// The type that came with the first message. Only bodies of `google.api.HttpBody` have one.
     content_type: Option<HeaderValue>,
-    /// Why a message could not be translated, and the text of the good ones that came with it. Both are for [`Self::break_off`].
+    /// Why a gRPC response message could not be translated, and the translation of the valid ones that came with it. Both are for
+    /// [`Self::break_off`].
     failure: Option<(BadAnswer, BytesMut)>,
 }
 

@@ -1,4 +1,4 @@
-//! A method with one of its paths: which parts of a request go into which fields.
+//! Binds a gRPC method to one of its HTTP paths: which parts of a request go into which protobuf fields.
 
 use super::{
     body_mask::mask_field,
@@ -32,7 +32,7 @@ pub(super) struct Binding {
 pub(super) enum BoundBody {
     /// The body maps to no field. Fields that are not in the path come from the query.
     None,
-    /// The whole message, so that nothing is in the query.
+    /// The HTTP body maps to the whole gRPC request message, so no field comes from the query.
     Message,
     Field(FieldDescriptor),
 }

@@ -30,7 +30,8 @@ pub(super) fn mask_field(body: &FieldDescriptor) -> Option<FieldDescriptor> {
     }
 }
 
-/// Appends the field `mask` for the JSON of the field `body`, which has been read without an error.
+/// Appends the protobuf `FieldMask` field `mask`, which lists the fields present in `json`. That is the JSON of the field `body`, and has
+/// already been parsed without an error.
 pub(super) fn append_mask(
     json: &[u8],
     (body, mask): (&FieldDescriptor, &FieldDescriptor),
@@ -55,7 +56,7 @@ pub(super) fn append_mask(
 /// What the members of a JSON object stand for when a field mask is derived from it.
 enum Members {
     Fields(MessageDescriptor),
-    /// Any names, as in a `Struct`.
+    /// The JSON object's members may have any names, as in a `google.protobuf.Struct`.
     Names,
     /// The value has no members that a field mask can name.
     None,
@@ -75,7 +76,7 @@ impl Members {
 }
 
 struct FoundPaths {
-    /// The path of the value that is being read.
+    /// The field mask path of the JSON value that is being read.
     current: String,
     paths: Vec<String>,
     /// The bytes left for further paths of the field mask. Each path repeats its parents' names, so a mask may be much longer than the

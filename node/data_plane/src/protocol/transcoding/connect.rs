@@ -147,7 +147,7 @@ impl ConnectCall {
         self.form
     }
 
-    /// Translates the envelopes of a body one by one.
+    /// Returns a stream that translates the framed messages (envelopes) of a Connect protocol request body into gRPC, one by one.
     pub(crate) fn request_stream(&self, headers: &HeaderMap) -> Result<RequestStream, CallRefusal> {
         let coding = coding(headers.get(STREAM_CODING).map(HeaderValue::as_bytes))?;
         Ok(RequestStream::of_envelopes(self.clone(), MessageReader::new(self.message_max).unpacking(Some(coding))))

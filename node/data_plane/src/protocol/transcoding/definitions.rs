@@ -49,7 +49,7 @@ impl DefinitionError {
 
 pub(super) struct Definitions {
     pub(super) pool: DescriptorPool,
-    /// Where each file was found, by the name that imports use.
+    /// Where each `.proto` file was found, by the name that imports use.
     paths: HashMap<String, PathBuf>,
     /// The files that the configuration names. `None` for a descriptor set, which does not say which of its files are mere imports.
     named: Option<Vec<String>>,
@@ -95,7 +95,8 @@ impl Definitions {
         Ok(definitions)
     }
 
-    /// The services that callers may reach: those that are `listed`, or else those of the named files. An import is there for its types.
+    /// The gRPC services that callers may reach: those that are `listed`, or else those of the configured `.proto` files. An import is
+    /// there only for its types.
     pub(super) fn published(&self, listed: &[String]) -> Result<Vec<ServiceDescriptor>, DefinitionError> {
         let names = || self.pool.services().map(|service| format!("`{}`", service.full_name())).collect::<Vec<_>>().join(", ");
         let is_published = |service: &ServiceDescriptor| match listed {
@@ -190,7 +191,7 @@ fn compile(files: &[PathBuf], include: &[PathBuf], read: ReadFile<'_>) -> Result
 /// Reads and parses `.proto` files, and the files that they import.
 struct SourceReader<'a> {
     read: ReadFile<'a>,
-    /// The files that the configuration names.
+    /// The `.proto` files that the configuration names.
     listed: &'a [PathBuf],
     folders: Vec<PathBuf>,
     files: HashMap<String, File>,
@@ -274,7 +275,7 @@ impl FileResolver for ParsedFiles {
     }
 }
 
-/// A built-in file, encoded.
+/// Returns the encoded descriptor of a `.proto` file that is bundled with shoal.
 pub(super) fn built_in_file(name: &str) -> Option<Vec<u8>> {
     let mut compiler = Compiler::with_file_resolver(built_in());
     compiler.open_file(name).ok()?;

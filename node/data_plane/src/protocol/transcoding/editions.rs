@@ -114,7 +114,7 @@ pub(super) fn rewrite(set: &[u8]) -> Result<RewrittenSet, EditionError> {
     Ok(rewritten)
 }
 
-/// The features that decide how messages are written. Each definition inherits those of the one around it.
+/// The features of a protobuf edition that decide how messages are encoded. Each definition inherits those of the one around it.
 #[derive(Clone, Copy, Default)]
 struct Features {
     is_implicit: bool,

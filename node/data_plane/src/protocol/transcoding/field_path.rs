@@ -150,7 +150,7 @@ fn mask_path(mask: &FieldDescriptor, path: &str) -> String {
     names.collect::<Vec<_>>().join(".")
 }
 
-/// The name that a field probably has in the file.
+/// Converts a field's JSON name to the name that it probably has in the `.proto` file.
 fn snake_case(name: &str) -> String {
     let letters =
         name.chars().flat_map(|letter| letter.is_ascii_uppercase().then_some('_').into_iter().chain([letter.to_ascii_lowercase()]));

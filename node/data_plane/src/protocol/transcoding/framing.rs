@@ -4,7 +4,7 @@ use super::message_coding::MessageCoding;
 use crate::protocol::grpc_prefix::GrpcPrefix;
 use bytes::{Buf, Bytes, BytesMut};
 
-/// Once this many bytes of a stream are translated, they are sent before the next message is looked at.
+/// Once this many bytes of a gRPC stream are translated, they are sent before the next message is looked at.
 pub(super) const BATCH: usize = 64 * 1024;
 
 /// Appends room for the prefix of a message. Returns the position at which the message begins, which [`end`] needs.
@@ -40,7 +40,7 @@ pub enum FrameError {
     Compressed,
     /// The compressed message cannot be decompressed.
     Damaged,
-    /// The first byte is neither 0 nor 1.
+    /// The flags byte before a gRPC message is neither 0 nor 1.
     Flags,
 }
 
@@ -82,7 +82,7 @@ impl MessageReader {
     }
 }
 
-/// Follows the lengths of messages that pass by, and keeps none of their content.
+/// Checks the lengths of streamed gRPC messages without buffering their content.
 pub(super) struct MessageLengths {
     /// The size limit of a message, in bytes.
     message_max: usize,

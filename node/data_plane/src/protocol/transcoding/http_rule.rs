@@ -3,7 +3,7 @@
 use http::Method;
 use prost_reflect::{DynamicMessage, MethodDescriptor, Value};
 
-/// One path by which a method is called, as it is written in the file.
+/// A `google.api.http` rule as written in the `.proto` file: one HTTP path by which a gRPC method is called.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct HttpRule {
     /// The HTTP method of the rule. `None` matches all.
@@ -16,7 +16,7 @@ pub(super) struct HttpRule {
 }
 
 impl HttpRule {
-    /// The rules of a method, or what is wrong with each; none if it has no such option.
+    /// The `google.api.http` rules of a gRPC method, or what is wrong with each; none if it has no such option.
     pub(super) fn of(method: &MethodDescriptor) -> Vec<Result<Self, String>> {
         let Some(option) = method.parent_pool().get_extension_by_name("google.api.http") else { return Vec::new() };
         let options = method.options();

@@ -44,7 +44,7 @@ fn error_text(error: &serde_json::Error) -> String {
     }
 }
 
-/// Appends the fields of a message.
+/// Reads a message from JSON, and appends its fields as protobuf.
 struct MessageSeed<'a, 't> {
     message: &'a MessageDescriptor,
     target: &'a mut Target<'t>,
@@ -104,7 +104,7 @@ impl<'de> Visitor<'de> for MessageSeed<'_, '_> {
     }
 }
 
-/// Finds a field by its name. `None` if there is none and that is ignored.
+/// Reads a JSON key and finds the protobuf field of that name. Yields `None` for an unknown field, if those are ignored.
 struct NameSeed<'a> {
     message: &'a MessageDescriptor,
     ignores_unknown: bool,
@@ -134,7 +134,7 @@ impl Visitor<'_> for NameSeed<'_> {
     }
 }
 
-/// Appends a field with its key, or nothing for `null`. The result says whether there is a value.
+/// Reads a field from JSON and appends its protobuf key and value, or nothing for `null`. The result says whether there is a value.
 struct FieldSeed<'a, 't> {
     field: &'a FieldDescriptor,
     target: &'a mut Target<'t>,
@@ -190,10 +190,11 @@ fn is_null_a_value(kind: &Kind) -> bool {
     }
 }
 
-/// Appends one value of a field with its key. The result says whether there is one: names of enums that are unknown may be ignored.
+/// Reads one value of a field from JSON, and appends it with its protobuf key. The result says whether there is one, because unknown enum
+/// names may be ignored.
 struct ElementSeed<'a, 't> {
     field: &'a FieldDescriptor,
-    /// Whether the value is encoded even if it is the default, as for a field with presence.
+    /// Whether the value is encoded even if it is the default, as for a protobuf field with explicit presence.
     is_default_written: bool,
     target: &'a mut Target<'t>,
 }
@@ -486,7 +487,7 @@ struct ValueSeed<'a>(&'a mut Vec<u8>);
 impl<'de> DeserializeSeed<'de> for ValueSeed<'_> {
     type Value = ();
 
-    /// Appends the value with its length.
+    /// Reads any JSON value, and appends it as a length-prefixed `google.protobuf.Value`.
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<(), D::Error> {
         let begin = begin_length(self.0);
         source.deserialize_any(ValueVisitor(self.0))?;

@@ -2,7 +2,7 @@
 
 use bytes::{Buf, Bytes};
 
-/// Takes values out of a body: they follow each other, with or without an array around them.
+/// Splits a streamed request body into JSON values. They follow each other, with or without an array around them.
 pub(super) struct JsonValues {
     shape: ValueShape,
     /// The size limit of a JSON value, in bytes.
@@ -13,11 +13,11 @@ pub(super) struct JsonValues {
     array: ArrayPart,
 }
 
-/// What each value has to be.
+/// The JSON type that each value in a streamed request body has to have.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ValueShape {
     Object,
-    /// Each value is an array. No array may enclose them, because it could not be told from the first value.
+    /// Each JSON value in the body is an array. No array may enclose them, because it could not be told from the first value.
     Array,
     Any,
 }
@@ -35,10 +35,10 @@ enum Place {
     Between,
     /// In a number, `true`, `false` or `null` that is a value by itself.
     Word,
-    /// Inside this many open brackets.
+    /// Inside this many nested JSON objects or arrays.
     Nested(usize),
     Text(usize),
-    /// After a backslash.
+    /// After a backslash in a JSON string. Holds the nesting depth.
     Escape(usize),
 }
 
@@ -63,7 +63,7 @@ impl JsonValues {
         self.array == ArrayPart::Unknown
     }
 
-    /// Takes the next value off `unread`. `None` if that is used up before one is complete. `has_ended` says that nothing follows it.
+    /// Takes the next JSON value off `unread`. `None` if that is used up before one is complete. `has_ended` says that nothing follows it.
     pub(super) fn next(&mut self, unread: &mut Bytes, has_ended: bool) -> Result<Option<&[u8]>, ValueError> {
         let (taken, is_complete) = self.scan(unread)?;
         unread.advance(taken);

@@ -18,10 +18,10 @@ const DEPTH_MAX: usize = 100;
 /// Which fields are written, and how they are named.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriteOptions {
-    /// The most that may be written, in bytes. Names of fields can be many times as long as their values.
+    /// The size limit of the JSON output, in bytes. Names of fields can be many times as long as their values.
     pub(super) length_max: usize,
     pub(super) print_defaults: bool,
-    /// Whether fields are named as in the file.
+    /// Whether JSON keys are the field names of the `.proto` file instead of their JSON names.
     pub(super) proto_names: bool,
     /// Whether the definitions have an enum whose unknown values are left out. If not, no value is looked at for it.
     pub(super) has_closed_enums: bool,
@@ -30,10 +30,10 @@ pub(super) struct WriteOptions {
 /// Why a message has no form in JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NotJson {
-    /// It does not fit its definition.
+    /// The protobuf message does not fit its definition.
     Malformed,
     TooDeep,
-    /// It has a value that JSON cannot have.
+    /// The protobuf message has a value that its JSON mapping cannot represent.
     Value,
     TooLong,
 }
@@ -66,7 +66,7 @@ const PLACES_FIRST: usize = 16;
 /// An index of an encoded protobuf message's fields, sorted by number. Only their offsets are kept, to save memory.
 struct Fields<'d> {
     data: &'d [u8],
-    /// The number of each field, and where its key begins.
+    /// The number of each protobuf field, and the offset of its key in the encoded message.
     places: Vec<(u32, u32)>,
     /// For each `oneof`, the number of the field that came last and therefore counts.
     choices: Vec<(OneofDescriptor, u32)>,
@@ -214,7 +214,7 @@ impl JsonWriter {
         Ok(())
     }
 
-    /// Appends a field with its name, unless it has no value to show.
+    /// Appends a protobuf field as a member of a JSON object, unless it has no value to show.
     fn member(&mut self, field: &FieldDescriptor, fields: &Fields<'_>, places: &[(u32, u32)], to: &mut Vec<u8>) -> Result<(), NotJson> {
         if !fields.is_chosen(field) {
             return Ok(());
@@ -435,7 +435,7 @@ fn has_valid_nanos(time: &DynamicMessage) -> bool {
     has_right_sign && nanos.unsigned_abs() < 1_000_000_000
 }
 
-/// Where the key of an entry was written, with its quotes.
+/// The byte range of a map entry's key in the JSON output, including its quotes.
 type KeyPlace = Range<usize>;
 
 /// Leaves only the last entry for each key of the object that is being written. In protobuf that one counts, whereas readers of JSON

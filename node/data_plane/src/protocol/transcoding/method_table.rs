@@ -24,7 +24,7 @@ struct Node {
     any: Option<Box<Node>>,
     /// The subtrees for path templates that have `**` at this position, by the number of segments after it.
     rest: BTreeMap<usize, Node>,
-    /// The bindings whose path templates end at this node of the tree.
+    /// The HTTP bindings of gRPC methods whose path templates end at this node of the tree.
     end: Vec<Entry>,
 }
 
@@ -33,7 +33,7 @@ struct Entry {
     binding: Arc<Binding>,
 }
 
-/// Why no method is found.
+/// Why no gRPC method matches an HTTP request.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum NotFound {
     Path,
@@ -62,7 +62,7 @@ impl MethodTable {
         node.end.push(entry);
     }
 
-    /// Returns the binding, and the segments of the path without its verb.
+    /// Returns the gRPC method binding that matches an HTTP request, and the segments of the path without a custom verb such as `:search`.
     pub(super) fn find<'p>(&self, method: &Method, path: &'p str) -> Result<(&Arc<Binding>, Vec<&'p str>), NotFound> {
         let path = path.strip_prefix('/').unwrap_or(path);
         let mut search = Search { method, verb: None, others: Vec::new() };

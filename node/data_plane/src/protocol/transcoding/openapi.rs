@@ -235,7 +235,7 @@ impl Schemas {
         reference(values.full_name())
     }
 
-    /// Appends the fields of a message that a query may have.
+    /// Appends an OpenAPI parameter for each field of a protobuf message that may be set in the query string.
     fn parameters(
         &mut self,
         message: &MessageDescriptor,

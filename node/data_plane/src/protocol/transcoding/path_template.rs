@@ -27,16 +27,16 @@ pub(super) struct TemplateCapture {
     pub(super) field: String,
     first: SegmentPlace,
     end: SegmentPlace,
-    /// Whether the template allows only one segment. Such a value is decoded completely; in others `%2F` stays.
+    /// Whether this variable of the path template matches only one segment. Such a value is decoded completely; in others `%2F` stays.
     pub(super) is_single: bool,
 }
 
-/// A place between the segments of a path.
+/// A position between the segments of a URL path, at which a variable of a path template begins or ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SegmentPlace {
-    /// After this many segments.
+    /// After this many segments from the start of the URL path.
     After(usize),
-    /// Before this many segments at the end. What follows `**` is counted from the end.
+    /// Before this many segments at the end of the URL path. What follows `**` is counted from the end.
     BeforeLast(usize),
 }
 
@@ -153,7 +153,7 @@ impl TemplateCapture {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Escapes {
     All,
-    /// `%2F` stays, because a slash divides the segments of the value.
+    /// All percent escapes are decoded except `%2F`, because a slash divides the segments of the value.
     ButSlashes,
     /// All escapes are decoded and `+` is a space, as in a query.
     Form,

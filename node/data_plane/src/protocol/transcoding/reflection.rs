@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const REFLECTION_PATHS: [&str; 2] =
     ["/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"];
 
-/// The longest answer that is read, in bytes.
+/// The size limit of a gRPC server reflection response, in bytes.
 pub(crate) const ANSWER_MAX: usize = 16 << 20;
 
 /// The most rounds of server reflection calls. Each brings a further level of imports, and most services send all at once.
@@ -34,7 +34,7 @@ const FILE_SERVICE: u32 = 6;
 
 /// The state of fetching definitions by server reflection. Each call sends several requests at once and gets as many responses.
 pub(crate) struct ReflectionDialogue {
-    /// Encoded files by their names, with the names of their imports.
+    /// Encoded descriptors of `.proto` files by file name, with the names of their imports.
     files: BTreeMap<String, (Vec<u8>, Vec<String>)>,
     rounds: usize,
     /// The gRPC services that the configuration lists. If it lists none, those that the endpoint serves, once it has named them.

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use http::HeaderValue;
 use prost_reflect::{Kind, MessageDescriptor};
 
-/// Room in a message for the keys and lengths around a piece of a raw body.
+/// The bytes reserved in a gRPC message for the protobuf keys and lengths around a piece of a raw request body.
 const PIECE_OVERHEAD: usize = 32;
 
 /// Translates a request body into gRPC messages piece by piece, as it arrives.
@@ -103,7 +103,7 @@ impl RequestStream {
         Ok((!framed.is_empty()).then(|| framed.into()))
     }
 
-    /// Appends a message if one is complete, and returns of how many bytes it was made.
+    /// Appends the next gRPC message if one is complete, and returns the number of input bytes that it was made from.
     fn append_next(&mut self, to: &mut Vec<u8>) -> Result<Option<usize>, CallRefusal> {
         let has_none = self.has_ended && self.count == 0;
         match &mut self.form {
@@ -136,7 +136,7 @@ impl RequestStream {
         }
     }
 
-    /// All messages of a body that has come as a whole.
+    /// Translates a complete request body into gRPC messages.
     pub(super) fn into_whole(mut self, body: &[u8]) -> Result<Bytes, CallRefusal> {
         self.push(Bytes::copy_from_slice(body));
         self.end();

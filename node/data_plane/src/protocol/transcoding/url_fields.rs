@@ -95,9 +95,9 @@ pub(crate) fn usual_json_name(name: &str) -> String {
 /// The members of each `oneof` that a query has given a value. Of two, a service would see only the later one.
 #[derive(Default)]
 struct Choices {
-    /// A number for each nested message, by the number of the message around it and of its field there. The outermost has 0.
+    /// An id for each nested protobuf message, by the id of its parent message and its field number there. The outermost has 0.
     messages: HashMap<(usize, u32), usize>,
-    /// The field that has a value, by the number of its message and the index of its `oneof`.
+    /// The field that is set in each protobuf `oneof`, by the id of its message and the index of the `oneof`.
     chosen: HashMap<(usize, i32), FieldDescriptor>,
 }
 

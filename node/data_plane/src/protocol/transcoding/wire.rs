@@ -37,7 +37,7 @@ pub(super) fn next_field<'d>(data: &mut &'d [u8]) -> Result<Option<(u32, WireVal
     Ok(Some((number, value)))
 }
 
-/// Takes off all up to the end of the group that has begun with this number, and returns its fields.
+/// Consumes `data` up to the end of the open protobuf group with this field number, and returns the group's encoded fields.
 #[cold]
 fn take_group<'d>(number: u32, data: &mut &'d [u8]) -> Result<&'d [u8], Malformed> {
     let (whole, mut length, mut open) = (*data, 0, vec![number]);
@@ -301,7 +301,7 @@ pub(super) fn float(text: &str) -> Option<f64> {
     }
 }
 
-/// The types whose form in JSON is not that of their fields.
+/// Protobuf's well-known types that have a special JSON form.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WellKnown {
     Any,
@@ -311,7 +311,7 @@ pub(super) enum WellKnown {
     Empty,
     /// A message around one scalar, which may then be absent.
     Wrapper,
-    /// `Timestamp`, `Duration` and `FieldMask`.
+    /// The protobuf types that are strings in JSON: `Timestamp`, `Duration` and `FieldMask`.
     Text,
 }
 

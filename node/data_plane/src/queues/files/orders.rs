@@ -76,7 +76,7 @@ impl QueueFiles {
         Ok(true)
     }
 
-    /// Removes messages that were moved to another queue, which now counts them as taken in place of this one.
+    /// Removes messages that were moved to another queue, which now counts them as accepted in place of this one.
     pub(crate) fn hand_over(&mut self, is_dead: bool, positions: &[Position]) -> io::Result<()> {
         for at in positions {
             // It may have been delivered or deleted meanwhile.

@@ -4,7 +4,8 @@ use api::auth::AuditedValue;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-/// A list whose JSON is longer is replaced by its number of entries, because an entry of the log has to fit into a record.
+/// The size limit of a list in an audit log entry, as JSON. A longer list is replaced by its number of items, because the entry has to fit
+/// into a replicated record.
 const VALUE_MAX: usize = 500;
 
 /// JSON such as `{"plan": {"from": "silver", "to": "gold"}}`. Values without `from` and `to` only describe the command.
@@ -16,7 +17,7 @@ impl AuditChanges {
         Self(Map::from_iter([(name.to_string(), from_to(&from.into(), &to.into()))]))
     }
 
-    /// For a command whose changes are too many to list: a value that describes them.
+    /// Describes an admin command for the audit log by one value, if its changes are too many to list.
     pub fn summary(name: &str, value: impl Into<Value>) -> Self {
         Self(Map::new()).with(name, value)
     }
@@ -26,7 +27,7 @@ impl AuditChanges {
         Self(Map::from_iter([("refused".to_string(), why.chars().take(VALUE_MAX).collect::<String>().into())]))
     }
 
-    /// Adds a value that describes the command.
+    /// Adds a value that describes the admin command in the audit log.
     pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.0.insert(name.into(), short(&value.into()));
         self

@@ -1,4 +1,4 @@
-//! What a command may change of a key or a client, and which values are valid.
+//! What an admin command may change of an API key or a client, and which values are valid.
 
 use super::ChangeError;
 use actors::credentials::record_content::{ApiKeyTerms, ClientAttributes, ClientProfile, to_json, unix_millis};
@@ -10,9 +10,9 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::SystemTime};
 
 /// Longest name or scope, in characters.
 const NAME_MAX: usize = 64;
-/// The most scopes, networks or methods of one key.
+/// The most scopes, networks or methods of one API key.
 const LIST_MAX: usize = 64;
-/// Longest note, in characters.
+/// The length limit of an operator's note on a client, and of an attribute's value, in characters.
 pub(super) const NOTE_MAX: usize = 1_000;
 /// Longest `ref` of a client, in characters.
 const REFERENCE_MAX: usize = 255;
@@ -100,7 +100,7 @@ pub(super) fn text(what: &str, text: String, most: usize) -> Result<Arc<str>, Ch
     Err(ChangeError::Invalid(format!("`{what}` is one line of up to {most} characters")))
 }
 
-/// A client's id in another system, which endpoints may get in a header.
+/// Validates `ref`, a client's id in another system, which endpoints may get in a header.
 pub(super) fn reference(written: String) -> Result<Arc<str>, ChangeError> {
     if written.trim().is_empty() {
         return Err(ChangeError::Invalid("`ref` is the client's id in another system; null removes it".into()));

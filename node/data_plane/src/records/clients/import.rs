@@ -34,7 +34,7 @@ use std::{
 /// differently each time.
 const EXPIRY_TOLERANCE: u64 = 60_000;
 
-/// What an import would write, and what it does to each key.
+/// What an import of API keys would write, and what it does to each key.
 #[derive(Debug, Default)]
 pub struct ImportPlan {
     keys: Vec<ImportedKeyReport>,
@@ -56,7 +56,7 @@ struct Planner<'a> {
     author: &'a Arc<str>,
     wall: SystemTime,
     owners: BTreeMap<Arc<str>, (KeyOwner, FoundClient)>,
-    /// The ids of the keys that the batch has named so far.
+    /// The ids of the API keys that the import batch has named so far.
     named: BTreeSet<String>,
 }
 
@@ -82,7 +82,7 @@ pub fn plan(records: &ReplicatedRecords, import: KeyImport, author: &Arc<str>) -
     Ok(plan)
 }
 
-/// Imports a batch, unless one of its keys is refused.
+/// Imports a batch of API keys, unless one of them is refused.
 pub fn apply(
     records: &ReplicatedRecords,
     import: KeyImport,
@@ -135,7 +135,7 @@ impl Planner<'_> {
         known.iter().filter_map(held).find_map(|record| Some(HeldKey::new(record).proof?.client))
     }
 
-    /// Finds the client of a key, or creates it, and updates its `ref`.
+    /// Finds the client of an imported API key, or creates it, and updates its `ref` (its id in another system).
     fn owner(&mut self, key: &KeyToImport, edits: &mut Vec<RecordEdit>, detail: &mut Option<String>) -> Result<KeyOwner, ChangeError> {
         let client: Arc<str> = name("client", &key.client)?.into();
         if let Some((owner, _)) = self.owners.get(&client) {
@@ -242,7 +242,7 @@ impl Planner<'_> {
         Ok((outcome, ids()))
     }
 
-    /// The record of the client that a key belongs to.
+    /// The replicated record of the client that an API key belongs to.
     fn client_record(&self, proof: &ApiKeyProof) -> Option<Record> {
         self.records.with_replica(|replica| {
             let mut of_name = (0..CLIENT_NUMBERS_MAX).map_while(|number| replica.get(client_record_id(&proof.client, number)));
@@ -250,7 +250,7 @@ impl Planner<'_> {
         })
     }
 
-    /// Builds the data that verifies an imported key, under the pepper for new keys.
+    /// Builds the data that verifies an imported API key, under the pepper (hashing secret) for new keys.
     fn proof(&self, target: &ImportedApiKey, held: &[HeldKey], client: Arc<str>, owner: RecordId, made: Option<u64>) -> ApiKeyProof {
         let before = held.iter().find(|held| held.record.id == target.id.record_id()).and_then(|held| held.proof.clone());
         let new = target.to_proof(self.source.clone(), client, owner, self.wall);
@@ -260,7 +260,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Refuses a key that the batch has named before, because only one change of a record can be written at once.
+    /// Refuses an API key that the import batch has named before, because only one change of a replicated record can be written at once.
     fn check_first(&mut self, ids: &[String]) -> Result<(), ChangeError> {
         let is_first = ids.iter().all(|id| !self.named.contains(id));
         self.named.extend(ids.iter().cloned());
@@ -295,7 +295,7 @@ impl Planner<'_> {
 
 /// The decoded record of a stored API key.
 struct HeldKey {
-    /// The data that verifies the key. `None` if only the end of a revoked key is left.
+    /// The data that verifies the API key. `None` if the key was revoked and only its revocation is left.
     proof: Option<ApiKeyProof>,
     terms: ApiKeyTerms,
     record: Record,

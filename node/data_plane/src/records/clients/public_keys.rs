@@ -67,7 +67,7 @@ fn check(text: &str) -> Result<Arc<str>, String> {
     Ok(text.into())
 }
 
-/// The id and type of each key, for the admin API.
+/// The id and type of each of a client's public keys, for the admin API.
 pub(super) fn describe(text: &str) -> Vec<VerifyingKeyReport> {
     let set = KeySet::parse_any(text.as_bytes()).unwrap_or_default();
     set.keys().iter().map(|key| VerifyingKeyReport { id: key.id.clone(), r#type: key.type_name().into() }).collect()

@@ -1,4 +1,4 @@
-//! Clients, API keys and other records as operators are shown them.
+//! Describes clients, API keys and other replicated records for operators.
 
 use super::public_keys;
 use crate::{records::ReplicatedRecords, telemetry::access_log::timestamp};
@@ -14,7 +14,8 @@ use cluster::replica::{LostEdit, Record, RecordGroup, RecordKind};
 use serde_json::{Map, Value, json};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Members of records that the admin API and the command line never show: what verifies keys and passwords, and encrypted keys.
+/// The JSON fields of replicated records that the admin API and the command line never show: what verifies API keys and passwords, and
+/// encrypted keys.
 const HIDDEN: [&str; 3] = ["hash", "wish", "sealed"];
 
 /// Describes an API key for the admin API. Returns `None` if the record no longer has the key's data, as when only its revocation is left.
@@ -105,7 +106,7 @@ fn client_state(record: &Record, profile: &ClientProfile) -> &'static str {
     }
 }
 
-/// Returns who changed a record last, on which node and when.
+/// Returns who changed a replicated record last, on which node and when.
 fn changed(record: &Record) -> Option<LastRecordChange> {
     let last = record.groups.values().max_by_key(|group| group.stamp).map(|group| (group.stamp, &group.author, &group.origin));
     let end = record.end.as_ref().map(|end| (end.stamp, &end.author, &end.origin));
@@ -118,7 +119,7 @@ pub fn format_date(wall: SystemTime) -> String {
     String::from_utf8_lossy(&text).into_owned()
 }
 
-/// Returns a stored record of any kind, without hashes and encrypted keys.
+/// Returns a replicated record of any kind as JSON, without hashes and encrypted keys.
 pub fn record_json(record: &Record) -> Value {
     let kind = match record.kind {
         RecordKind::CLIENT => json!("client"),
@@ -147,7 +148,7 @@ pub fn record_json(record: &Record) -> Value {
     })
 }
 
-/// Returns edits that lost against a concurrent edit of another node, the latest first.
+/// Returns edits of clients and API keys that lost against a concurrent edit of another node, the latest first.
 pub fn conflicts(records: &ReplicatedRecords) -> Vec<RecordConflict> {
     records.with_replica(|replica| {
         let one = |lost: &LostEdit| {
@@ -171,8 +172,8 @@ pub fn conflicts(records: &ReplicatedRecords) -> Vec<RecordConflict> {
     })
 }
 
-/// Returns one part of a record as JSON for the list of conflicting edits. A password shows only when it was set; a key's hash is not
-/// shown.
+/// Returns one part of a client's or API key's replicated record as JSON for the list of conflicting edits. A password shows only when it
+/// was set; a key's hash is not shown.
 fn group_json(kind: RecordKind, number: u32, group: &RecordGroup) -> Option<Value> {
     match (kind, number) {
         (RecordKind::CLIENT, USER_PASSWORD_GROUP) => Some(json!({ "password_set": format_date(group.stamp.wall_time()) })),

@@ -13,11 +13,12 @@ use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
 use config::ColdSort as _;
 use std::{sync::Arc, time::Duration};
 
-/// The environment label (`ENV`) in the text of a client secret. API keys may have this label too, so the record says which is a secret.
+/// The label that a client secret has in its text where an API key names its environment (`ENV`). API keys may have this label too, so the
+/// stored record says which is a secret.
 const SECRET_ENV: &str = "secret";
 
-/// Creates a secret for a client, and the client if there is none. It takes over the terms of the secret that it replaces, except for what
-/// `change` changes. The old one stays valid for `overlap`.
+/// Creates a secret for a client, and the client if there is none. It takes over the settings, such as scopes, of the secret that it
+/// replaces, except for what `change` changes. The old one stays valid for `overlap`.
 pub fn renew_secret(
     records: &ReplicatedRecords,
     client: &str,

@@ -17,14 +17,14 @@ use api::clients::keys::CreatedApiKey;
 use cluster::replica::{Record, RecordEdit, RecordId};
 use std::time::{Duration, SystemTime};
 
-/// For how long a token is valid.
+/// For how long a user's sign-in token for the admin API is valid.
 const LASTS: Duration = Duration::from_secs(12 * 60 * 60);
 
-/// The most valid tokens of one user on one node. A further one ends the oldest.
+/// The most valid admin API sign-in tokens of one user on one node. A further one ends the oldest.
 const TOKENS_MAX: u32 = 32;
 
-/// The most token records that a sign-in searches for a free id. More than [`TOKENS_MAX`], because a record whose token was revoked by hand
-/// cannot be used again.
+/// The most replicated token records that a sign-in to the admin API searches for a free id. More than [`TOKENS_MAX`], because a record
+/// whose token was revoked by hand cannot be used again.
 const RECORDS_MAX: u32 = 1_000;
 
 /// Creates a token for a user who has just shown the password.
@@ -71,7 +71,7 @@ fn free_id(records: &ReplicatedRecords, user: RecordId) -> Result<ApiKeyId, Chan
     oldest.map(|(_, id)| id).ok_or_else(|| ChangeError::Invalid("too many tokens of this user were revoked by hand".into()))
 }
 
-/// Edits that end all tokens of a user.
+/// Returns the edits of replicated records that expire all of a user's admin API sign-in tokens.
 pub(super) fn end_all(records: &ReplicatedRecords, user: RecordId, context: &ChangeContext<'_>) -> Vec<RecordEdit> {
     let (wall, owner) = (records.wall(), user.to_string());
     let is_theirs = |record: &Record| {
@@ -87,7 +87,7 @@ pub(super) fn end_all(records: &ReplicatedRecords, user: RecordId, context: &Cha
     valid.into_iter().map(end).collect()
 }
 
-/// Whether this is the token of a user, and no longer valid.
+/// Whether the record is a user's admin API sign-in token that has expired or was revoked.
 pub(super) fn is_over(record: &Record, wall: SystemTime) -> bool {
     let Some(proof) = from_json::<ApiKeyProof>(record.content(API_KEY_PROOF_GROUP)) else { return false };
     let terms: ApiKeyTerms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();

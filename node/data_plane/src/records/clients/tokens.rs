@@ -18,7 +18,8 @@ use std::sync::Arc;
 /// place of `config-admin`, so a release without this feature grants nothing for it.
 pub const CONFINED_SCOPE: &str = "config-admin:";
 
-/// Creates a token for an operator, whose roles are the scopes of the token. With `documents`, it may change only those.
+/// Creates an admin API token for an operator, whose roles are the scopes of the token. With `documents`, it may change only those
+/// configuration documents.
 pub fn create_token(
     records: &ReplicatedRecords,
     name: &str,
@@ -45,7 +46,8 @@ pub fn create_token(
     store_key(records, vec![first(&generated, &proof, &terms, context.author)], &generated)
 }
 
-/// The owner of a token that belongs to no user. Names of clients have no slash, so no client has this id.
+/// Returns the placeholder owner id for an admin API token that belongs to no user. Names of clients have no slash, so no client has this
+/// id.
 pub(super) fn token_owner(name: &str) -> RecordId {
     RecordId::of(RecordKind::CLIENT, format!("{OPERATOR_ENV}/token/{name}").as_bytes())
 }

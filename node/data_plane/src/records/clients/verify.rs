@@ -39,7 +39,7 @@ fn verdict_about(key: &ApiKey, result: &str) -> ApiKeyVerdict {
     }
 }
 
-/// Returns since when a key is refused; `None` if that is not recorded.
+/// Returns since when an API key is refused; `None` if that is not recorded.
 fn since(replica: &Replica, key: &ApiKey, reason: KeyRefusal) -> Option<SystemTime> {
     match reason {
         KeyRefusal::Expired => key.terms.expires_at(),

@@ -41,7 +41,7 @@ pub(super) struct IncomingRequest<'a> {
 /// The predicted result of a route's body checks and edits, for a request that they do not refuse.
 #[derive(Default)]
 pub struct BodyProspect {
-    /// What the endpoint would get, and its type. `None` if no body was given.
+    /// The request body that the endpoint would get, and its content type. `None` if no body was given.
     pub sent: Option<(Bytes, Option<HeaderValue>)>,
     /// The violation that a check has found in shadow mode, where it is reported and not enforced.
     pub shadow: Option<String>,
@@ -77,7 +77,8 @@ pub struct ForeseenChecks {
     pub rejection: Option<Rejection>,
     /// The schemas that the body has to match as it is sent.
     pub schemas: Vec<Arc<BodySchema>>,
-    /// The checks whose result cannot be predicted: what each is about, and a string that changes whenever the check does.
+    /// The request validation checks whose result cannot be predicted: what each is about, and a string that changes whenever the check
+    /// does.
     pub unknown: Vec<(String, String)>,
 }
 
@@ -129,7 +130,7 @@ impl<'a> IncomingRequest<'a> {
         })
     }
 
-    /// Whether requests of its method usually have a body.
+    /// Whether requests of this HTTP method usually have a body.
     fn has_body(&self) -> bool {
         matches!(*self.method, Method::POST | Method::PUT | Method::PATCH)
     }

@@ -1,4 +1,4 @@
-//! Collects what the changes of a body read of the request: the values of `set`, and the variables of templates.
+//! Collects the request data that a route's body edits use: the values of `set`, and the variables of templates.
 
 use crate::{
     bodies::{

@@ -25,7 +25,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 pub struct CacheProspect {
     /// The result that the cache would report. `None` if the route has no cache.
     pub result: Option<CacheResult>,
-    /// Why the request goes past the cache, or why the last response to it was not stored.
+    /// Why the request bypasses the cache, or why the last response to it was not stored.
     pub not_stored: Option<NotStored>,
     /// Whether the request has a credential, so that only a response that says `public` will do.
     pub needs_public: bool,
@@ -33,7 +33,7 @@ pub struct CacheProspect {
     /// The seconds for which the stored response stays fresh.
     pub ttl: Option<i64>,
     pub tags: Vec<String>,
-    /// The tags that the request purges if it succeeds.
+    /// The cache tags that the request purges if it succeeds.
     pub purges: Vec<String>,
 }
 

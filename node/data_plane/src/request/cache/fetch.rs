@@ -44,7 +44,7 @@ use tokio::{sync::oneshot, time::sleep};
 /// How long the caller's response is held back for the rest of the body. After that the caller gets the body as it comes.
 const HELD_FOR: Duration = Duration::from_millis(50);
 
-/// How long other requests may join a body of unknown length, which may never end.
+/// How long other requests may join a cache fetch whose response body has an unknown length and so may never end.
 const STREAM_AWAITED_FOR: Duration = Duration::from_secs(5);
 
 pub(super) struct Fetch {
@@ -66,10 +66,11 @@ pub(super) struct Fetch {
     pub(super) tags: Vec<Tag>,
     /// The host of the caller's URL.
     pub(super) host: Box<str>,
-    /// The stored response that is validated, and whether it is preferred to an error.
+    /// The stale cached response that this fetch revalidates.
     pub(super) stale: Option<Arc<StoredResponse>>,
+    /// Whether the stale cached response is preferred to an error from the endpoint.
     pub(super) keeps_stale: bool,
-    /// Whether the endpoint gets the caller's conditions and range.
+    /// Whether the endpoint gets the caller's conditional headers, such as `If-None-Match`, and its `Range`.
     pub(super) keeps_conditions: bool,
     /// Whether the caller has said `no-store`.
     pub(super) is_forbidden: bool,
@@ -108,10 +109,10 @@ struct Timing {
     received: Instant,
 }
 
-/// The request that has caused a fetch, until it has got its reply.
+/// The request that has caused a cache fetch, until it has got its reply.
 struct WaitingCaller {
     reply: Option<oneshot::Sender<FetchReply>>,
-    /// The fetch's attempts. They are sent with the reply, and come back if the caller has left.
+    /// The upstream attempts of the cache fetch. They go to the waiting request with the reply, and come back if its caller has left.
     attempts: Attempts,
 }
 
@@ -421,7 +422,7 @@ impl WaitingCaller {
         }
     }
 
-    /// Sends the head, and what has come of the body.
+    /// Starts streaming a fetched response to the waiting request: sends the head, and the part of the body that has arrived.
     fn begin_relay(&mut self, head: &Parts, begun: Bytes, length: Option<u64>, not_stored: Option<NotStored>) -> Relay {
         let (relay, body) = Relay::new(length);
         if !begun.is_empty() {

@@ -23,10 +23,11 @@ pub(in crate::request) const X_SHOAL_PURGE: HeaderName = HeaderName::from_static
 /// The cached responses that a modifying request purges, whatever its response says: by host and path, and by tags.
 pub(in crate::request) struct Write {
     route: Arc<Route>,
-    /// The host by which the route was found, and the host that the caller named. They differ behind a proxy.
+    /// The host by which the route was found.
     host: String,
+    /// The host that the caller named. Behind a proxy it differs from the host by which the route was found.
     public_host: String,
-    /// The path to purge. `None` if only the route can say what the write changes.
+    /// The path to purge from the cache. `None` if the request is not forwarded, so that only its route can say what it changes.
     path: Option<String>,
     named: Vec<Tag>,
 }

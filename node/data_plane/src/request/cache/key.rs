@@ -55,14 +55,14 @@ pub(super) struct KeyedRequest<'a> {
     pub(super) request_id: &'a RequestId,
 }
 
-/// What a header of a request means for its key.
+/// How a request header affects the cache key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum HeaderRole {
-    /// The header is part of the key only if the response names it in `Vary`.
+    /// The header is part of the cache key only if the response names it in `Vary`.
     Ordinary,
-    /// The header is always part of the key, because frameworks follow it without naming it in `Vary`.
+    /// The header is always part of the cache key, because frameworks follow it without naming it in `Vary`.
     Keyed,
-    /// `Forwarded`, whose host and scheme count.
+    /// The `Forwarded` header, whose host and scheme are part of the cache key.
     Forwarded,
     /// `Range`. Byte ranges are cut from the whole cached response; a range in any other unit is part of the cache key.
     Range,

@@ -17,7 +17,7 @@ pub(super) struct Lookup<'a> {
 }
 
 pub(super) struct Found {
-    /// The key of the request's variant, if the URL is known to have variants.
+    /// The cache key of the request's `Vary` variant, if the URL is known to have variants.
     pub(super) key: FetchKey,
     pub(super) usable: Option<Usable>,
 }

@@ -38,8 +38,8 @@ use tokio::{sync::oneshot, time::timeout};
 /// The most cache lookups that a request makes while it waits for other requests' fetches, before it fetches for itself.
 const ROUNDS_MAX: usize = 4;
 
-/// How long a request waits for the region's cache. A little less than other requests on this node wait, so that the one that asks is the
-/// one that fetches.
+/// How long a cache miss waits for the cache that the region's nodes share. A little less than coalesced requests on this node wait, so
+/// that the request that asks that cache is also the one that fetches.
 const REGION_AWAITED_FOR: Duration = STALLED_AFTER.saturating_sub(Duration::from_millis(250));
 
 /// The response for a cache miss. `None` if the request is forwarded as on any other route.
@@ -191,7 +191,7 @@ impl<'a> Miss<'a> {
     }
 
     /// Answers with a response that another request has fetched. The response has to be one that the request could have got from the cache
-    /// when it began to wait. Its own tags had not been purged since the fetch began, or it would not have waited.
+    /// when it began to wait. The request's own cache tags had not been purged since the fetch began, or it would not have waited.
     fn accept(&mut self, Offer { response, coming }: &Offer, joined: Instant) -> Option<Answer> {
         let usable = Usable { response: response.clone(), softly_purged: None };
         let others: Vec<Tag> = response.tags.iter().filter(|tag| !self.tags.contains(tag)).copied().collect();
@@ -206,7 +206,7 @@ impl<'a> Miss<'a> {
         Some(Ok(Some(respond::from_streamed(response, Some(&self.conditions), &Method::GET))))
     }
 
-    /// Answers from what the lookup found, if that needs no waiting. `source` is where a fresh response has come from.
+    /// Answers from what the cache lookup found, if that needs no waiting. `source` is where a fresh response has come from.
     fn without_waiting(&mut self, found: &Found, source: CacheResult, failure: Option<FetchFailure>) -> Option<Answer> {
         if let Some(usable) = &found.usable {
             let age = ResponseAge::of(usable, self.now());
@@ -391,7 +391,7 @@ impl<'a> Miss<'a> {
         now.key != before.key || response(&now) != response(before)
     }
 
-    /// Returns the earliest time at which a fetch may have begun for its response to be usable.
+    /// Returns the earliest time at which a cache fetch may have begun for its response to be usable.
     fn newer_than(&self, found: &Found) -> Instant {
         let stale = found.usable.as_ref().map(|usable| &usable.response);
         let purged = self.environment.cache.last_purge(stale.map_or(&self.tags, |response| &response.tags));

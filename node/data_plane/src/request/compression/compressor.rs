@@ -14,7 +14,7 @@ use std::{
     task::{Context, Poll},
 };
 
-/// Bytes that are compressed in one turn, which takes about 0.2 ms.
+/// The number of bytes that are compressed before the task yields, which takes about 0.2 ms.
 const TURN: usize = 16 * 1024;
 
 /// The bytes that each frame counts against the compression budget in addition to its data, so that the task also yields if an endpoint
@@ -106,7 +106,7 @@ impl Compressor {
         }
     }
 
-    /// Compresses as much of the input as the turn allows.
+    /// Compresses as much of the input as is allowed before the task has to yield.
     fn compress(&mut self, is_last: bool) -> io::Result<Bytes> {
         let Some((encoder, _)) = &mut self.encoder else { return Ok(Bytes::new()) };
         let slice = self.input.split_to(self.input.len().min(self.turn_left));

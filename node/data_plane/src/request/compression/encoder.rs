@@ -12,7 +12,7 @@ const GZIP_LEVEL: u32 = 4;
 const ZSTD_LEVEL: i32 = 2;
 /// The Brotli quality. From level 5 on, the library takes 32 MiB for a window this small.
 const BROTLI_LEVEL: i32 = 4;
-/// How far back repetitions are found, as a power of 2. For gzip it is always 15.
+/// The size of the compression window, as a power of 2. For gzip it is always 15.
 const WINDOW: u8 = 16;
 
 /// The most memory that an encoder takes, as measured, with its output.

@@ -5,7 +5,7 @@ use crate::queues::{BrokerMessage, DeadLetterOrder, JobCount, LISTED_MAX, Messag
 use api::queues::DeadLetter;
 use redis::RedisError;
 
-/// The id of an entry, the failure of a dead letter, and the message.
+/// An entry of a queue's Redis stream: its id, why its delivery has failed if it is a dead letter, and its message.
 type VisitedEntry = (String, String, BrokerMessage);
 
 fn failed(error: RedisError) -> String {

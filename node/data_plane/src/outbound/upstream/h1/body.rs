@@ -27,7 +27,7 @@ pub(crate) enum BodyError {
     /// The connection ended before the body did.
     Incomplete,
     Chunk(&'static str),
-    /// The request's own body was not completed.
+    /// The response cannot be read further because the request's body was not completed.
     Request,
 }
 
@@ -118,7 +118,7 @@ enum ChunkedState {
         value: u64,
         digits: u32,
     },
-    /// After the digits, where only white space may come before the rest of the line.
+    /// After the digits of a chunk size, where only white space may come before the rest of the line.
     Space {
         value: u64,
     },

@@ -31,14 +31,14 @@ pub(crate) struct RequestHead<'a> {
     pub(crate) path: &'a PathAndQuery,
     /// If set, these bytes are sent as they are in place of the request's path. They do not include the query.
     pub(crate) raw_path: Option<&'a [u8]>,
-    /// Replaces the path's query, byte for byte.
+    /// If set, these bytes are sent unchanged in place of the request's query string.
     pub(crate) query: Option<&'a [u8]>,
     pub(crate) host: &'a HeaderValue,
     /// The request headers to send. Those for the host and the body's length are skipped; both are written from the other fields.
     pub(crate) headers: &'a HeaderMap,
     /// The headers that shoal adds. `None` if they are among `headers`.
     pub(crate) added: Option<AddedHeaders<'a>>,
-    /// Further fields that say who the caller is, each with its line end.
+    /// Encoded header lines that tell the endpoint the caller's identity, each with its line end.
     pub(crate) identity_fields: &'a [u8],
     /// Whether the request asks for an upgrade.
     pub(crate) upgrade: bool,

@@ -21,7 +21,8 @@ const COPIED_MAX: usize = 8 * 1024;
 thread_local! {
     /// The read buffer, shared by all connections of the thread, one at a time.
     static BUFFER: RefCell<BytesMut> = RefCell::default();
-    /// Holds one small piece at a time. Most are sent on before the next is read, so this memory stays in the CPU cache.
+    /// The thread's buffer for small reads from endpoints, one at a time. Most are sent on before the next is read, so this memory stays in
+    /// the CPU cache.
     static PIECE: RefCell<BytesMut> = RefCell::new(BytesMut::with_capacity(COPIED_MAX));
 }
 

@@ -1,4 +1,5 @@
-//! Values that most responses share with the one before. Comparing one costs a quarter of checking it and making it again.
+//! Reuses header values, such as `Date`, that most responses share with the one before. Comparing one costs a quarter of checking it and
+//! making it again.
 
 use http::{HeaderName, HeaderValue, header};
 use std::cell::RefCell;

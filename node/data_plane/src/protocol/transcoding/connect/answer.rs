@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use serde_json::{Value, json};
 
-/// The flag of the last envelope.
+/// The flag that marks the last frame (envelope) of a Connect protocol stream.
 const END_OF_STREAM: u8 = 2;
 
 /// Connect's names for the gRPC status codes, from code 1 on.
@@ -53,7 +53,7 @@ pub(crate) fn error_json(status: &GrpcStatus) -> Bytes {
     error(status).to_string().into()
 }
 
-/// The last envelope of a stream, with its error if there is one.
+/// Encodes the last frame (envelope) of a Connect protocol stream, with its error if there is one.
 pub(crate) fn end_of_stream(status: &GrpcStatus, metadata: &HeaderMap) -> Bytes {
     let mut end = json!({});
     if !status.is_ok() {
@@ -102,7 +102,7 @@ impl ConnectCall {
     }
 }
 
-/// Puts the messages of a stream into envelopes, each as soon as it has come.
+/// Translates streamed gRPC response messages into Connect protocol frames (envelopes), each as soon as it has arrived.
 pub(crate) struct ConnectStream {
     call: ConnectCall,
     messages: MessageReader,
@@ -142,7 +142,7 @@ impl ConnectStream {
         if framing::end(begin, usize::MAX, to) { Ok(Some(message.len())) } else { Err(framing::FrameError::TooLarge.into()) }
     }
 
-    /// The last envelope, from the endpoint's trailers without their status.
+    /// Encodes the last frame (envelope) of the Connect protocol stream. `metadata` is the endpoint's trailers without the gRPC status.
     pub(crate) fn finish(&self, status: Option<GrpcStatus>, metadata: &HeaderMap) -> Bytes {
         let status = match status {
             Some(status) if status.is_ok() && !self.messages.is_empty() => BadAnswer::Partial.status(),

@@ -157,7 +157,7 @@ pub(crate) trait AdminBackend: Send + Sync {
     /// Verifies a token with a provider, without waiting for its keys. `None` if no provider for tokens has this name.
     fn verify_token(&self, provider: &ProviderName, token: &[u8]) -> Option<Result<Arc<Identity>, TokenRefusal>>;
 
-    /// Sends changed records to the other nodes.
+    /// Sends changed replicated records, such as clients and API keys, to the other nodes.
     fn replicate(&self, changed: &[Record]);
 
     fn record_audit(&self, event: AuditEvent);
@@ -173,7 +173,7 @@ pub(crate) trait AdminBackend: Send + Sync {
     /// Whether `[drills] allow` is set.
     fn drills_allowed(&self) -> bool;
 
-    /// Logs a drill.
+    /// Logs a drill: a fault that an operator has injected into an actor on purpose.
     fn log_drill(&self, id: &ActorPath, what: &str);
 
     /// Returns the node's cluster. `None` if the node is in no cluster.
@@ -310,7 +310,8 @@ impl AdminApi {
         }
     }
 
-    /// Whether an operator with a valid token wants to change records. Only such requests have to wait for the disk.
+    /// Whether an operator with a valid token wants to change replicated records, such as clients or API keys. Only such requests have to
+    /// wait for the disk.
     fn is_record_change(&self, head: &Parts, backend: &dyn AdminBackend) -> bool {
         let changes_records = |target: AdminTarget| target.page.changes == PageChanges::Records;
         !is_read(&head.method) && AdminTarget::of(head.uri.path()).is_ok_and(changes_records) && self.is_authenticated(head, backend)

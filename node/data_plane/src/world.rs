@@ -174,7 +174,7 @@ fn replace(path: &Path, content: &[u8], how: &std::fs::OpenOptions) -> io::Resul
     }
 }
 
-/// How long to wait for a lock. Backups and commands of operators hold it for as long as they read the file.
+/// How long to wait for a file lock. Backups and commands of operators hold it for as long as they read the file.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 

@@ -1,4 +1,5 @@
-//! Pages for actors: the list, one actor with its state, its history of restarts, and drills.
+//! Admin API handlers for actors (supervised background tasks): the list, one actor with its state, its history of restarts, and fault
+//! injection drills.
 //!
 //! Only the state inside an actor is asked of the actor itself. Everything else is read from its slot in the tree, so a stalled actor is
 //! shown as fast as any other.
@@ -23,7 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a stall lasts if the request has no `for`.
+/// How long a fault injection drill stalls an actor if the admin request has no `for`.
 const STALL: Duration = Duration::from_secs(30);
 const STALL_MAX: Duration = Duration::from_secs(600);
 
@@ -219,7 +220,8 @@ impl DrillAction {
     }
 }
 
-/// Parses a drill request. Checks the fields first, because serde's messages would not say what they are for.
+/// Parses a request for a drill, which injects a fault into an actor. Checks the fields first, because serde's messages would not say what
+/// they are for.
 fn drill_request(body: &Value) -> Result<DrillRequest, String> {
     let fields = body.as_object().ok_or("a drill is an object: {\"actor\": ID, \"do\": \"kill\"}")?;
     if let Some(unknown) = fields.keys().find(|name| !["actor", "do", "for"].contains(&name.as_str())) {

@@ -10,7 +10,7 @@ use data_plane::live::{auth::Issuer, snapshot::LiveProvider};
 use std::time::{Instant, SystemTime};
 
 impl AdminRequest<'_> {
-    /// All providers, in the order of the configuration.
+    /// Lists all authentication providers, in the order of the configuration.
     pub(super) fn auth(self) -> AdminResult<Vec<ProviderReport>> {
         self.query.expect_empty()?;
         let node = self.node()?;

@@ -1,4 +1,4 @@
-//! Pages that list, add and lift bans, and their metrics.
+//! Admin API handlers that list, add and lift bans of callers, and the metrics of bans.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, lists::first_by_id};
 use crate::node::Node;

@@ -1,4 +1,4 @@
-//! Pages for the cache: what it holds and does by route, and purges.
+//! Admin API handlers for the response cache: what it holds and does by route, and purges.
 
 use api::cache::PURGED_MAX;
 
@@ -29,7 +29,7 @@ use std::{
     sync::Arc,
 };
 
-/// How many members are asked for their confirmation at once.
+/// How many members are asked at once to confirm a cache purge.
 const ASKED_AT_ONCE: usize = 32;
 
 /// A validated request to purge cached responses, which has yet to be carried out.

@@ -1,4 +1,4 @@
-//! Pages for clients and their API keys.
+//! Admin API handlers for clients and their API keys.
 //!
 //! Some members of a body are checked before it is read as its type, because serde's message would not name the member, and would quote a
 //! value that may be a password.
@@ -181,7 +181,8 @@ impl AdminRequest<'_> {
         Ok(Reply::json(&List { items: clients::conflicts(self.backend.records()) }))
     }
 
-    /// Replies with a record and its `ETag`, which changes with the record, but not with the last use of a key.
+    /// Replies with a replicated record, such as a client, and its `ETag`, which changes with the record, but not with the last use of an
+    /// API key.
     fn tagged_record<T: Serialize>(&self, record: &Record, shown: &T) -> Reply<T> {
         Reply::prepared(self.tagged_response(json_response_of(shown), &EntityTag::of(&clients::etag_content(record))))
     }
@@ -211,7 +212,8 @@ fn read_overlap(question: &Value) -> Result<Duration, AdminError> {
     overlap.map_or(Ok(clients::OVERLAP), |text| config::parse_duration(&text).map_err(|_| wrong()))
 }
 
-/// Converts up to `count + 1` records to list items with their ids. The extra item shows that there is a next page.
+/// Converts up to `count + 1` replicated records, such as clients, to list items with their ids. The extra item shows that there is a next
+/// page.
 fn page_items<T>(records: impl Iterator<Item = Record>, count: usize, show: impl Fn(&Record) -> Option<T>) -> Vec<(String, T)> {
     records.filter_map(|record| show(&record).map(|shown| (record.id.to_string(), shown))).take(count + 1).collect()
 }

@@ -90,7 +90,7 @@ impl Console {
         HeaderValue::from_str(&cookie).expect("the name is a token and the value hexadecimal")
     }
 
-    /// The session that a request names.
+    /// Returns the id of the web console session in a request's cookie.
     fn session<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
         let cookies = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
         let mut pairs = cookies.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
@@ -129,7 +129,7 @@ impl AdminRequest<'_> {
         Ok(Reply::prepared(response))
     }
 
-    /// Creates a code that begins a session without a token.
+    /// Creates a one-time code that begins a web console session without an admin token.
     pub(super) fn create_code(self) -> AdminResult<ConsoleCode> {
         self.query.expect_empty()?;
         let expected = format!("`valid_for_s` is from 1 to {CODE_SECONDS_MAX} seconds");
@@ -190,7 +190,7 @@ impl AdminRequest<'_> {
         }))
     }
 
-    /// Breaks or heals the demo.
+    /// Injects a fault, such as a network partition, into the cluster of `shoal demo`, or ends it.
     pub(super) fn demo(self) -> AdminResult<DemoState> {
         self.query.expect_empty()?;
         let body = self.json()?;

@@ -1,4 +1,5 @@
-//! The pages for the configuration that the cluster holds: documents, their history, and changes of them.
+//! The admin API handlers for the configuration that the cluster holds: its documents (named configuration files), their history, and
+//! changes of them.
 
 mod folders;
 mod options;
@@ -27,14 +28,15 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::{net::SocketAddr, sync::Arc};
 
-/// The largest request body with a document. It has room for the largest document with JSON escapes.
+/// The largest request body with a configuration document. It has room for the largest document with JSON escapes.
 pub(super) const DOCUMENT_BODY_MAX: usize = 5 * DOCUMENT_MAX / 2;
 
 /// A parsed request to change configuration documents, which has yet to be carried out.
 struct PendingDocument {
     request: ChangeRequest,
-    /// Method and path, and the operator's address, for the audit log.
+    /// The method and path of the admin request, for the audit log.
     what: String,
+    /// The operator's address, for the audit log.
     from: Option<String>,
     path: String,
 }
@@ -50,7 +52,7 @@ impl<'a> AdminRequest<'a> {
         Ok(self.page_of(items, page.limit, "/v1/documents"))
     }
 
-    /// Lists the revisions of one document, or of all documents.
+    /// Lists the revisions of one configuration document, or of all documents.
     pub(super) fn list_revisions(self, document: Option<&str>) -> AdminResult<Page<ListedRevision>> {
         let page = self.query.page()?;
         let items = self.documents()?.history(document, page.after.as_deref(), page.limit + 1);
@@ -97,7 +99,7 @@ impl<'a> AdminRequest<'a> {
         Ok(self.tagged(&RevisionDiff { text_diff: self.documents()?.revision_diff(&head) }))
     }
 
-    /// Finds a revision of a document by a prefix of its hash.
+    /// Finds a revision of a configuration document by a prefix of its hash.
     fn find_revision(&self, name: &str, revision: &str) -> Result<Arc<Head>, AdminError> {
         const DIGITS_MIN: usize = 4;
         let history = self.documents()?.library().history(name);
@@ -129,8 +131,8 @@ impl<'a> AdminRequest<'a> {
         Ok(self.pending(request))
     }
 
-    /// Shows what a change of a document would do, as a dry run for operators who may only read. At a node with files, a document that the
-    /// cluster lacks is compared with those files.
+    /// Shows what a change of a configuration document would do, as a dry run for operators who may only read. At a node that is configured
+    /// from local files, a document that the cluster lacks is compared with those files.
     pub(super) fn diff_document(self, name: &str) -> AdminResult<ChangeReport> {
         check_name(name)?;
         let documents = self.documents()?;
@@ -143,7 +145,7 @@ impl<'a> AdminRequest<'a> {
         Ok(self.pending(ChangeRequest { dry_run: true, replaces_files, confinement, is_of_viewer, ..request }))
     }
 
-    /// Checks that the operator may change the document `name`, and reads the options of the change from the query.
+    /// Checks that the operator may change the configuration document `name`, and reads the options of the change from the query.
     fn change_of(&self, name: &str) -> Result<ChangeRequest, AdminError> {
         check_name(name)?;
         let confinement = self.confinement_for(name)?;
@@ -179,7 +181,7 @@ impl<'a> AdminRequest<'a> {
         Ok(if wants_same || wants_other { Expectation::Revision(revision) } else { Expectation::Any })
     }
 
-    /// Reads a document from the request body: one TOML file, or JSON with `main` and `files`.
+    /// Reads a configuration document from the request body: one TOML file, or JSON with `main` and `files`.
     fn content(&self) -> Result<Arc<DocumentContent>, AdminError> {
         let AdminBody::Whole(body) = self.body else { return Err(AdminError::DocumentTooLarge) };
         let content = if self.has_media_type("application/toml") {

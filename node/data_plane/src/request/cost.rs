@@ -36,7 +36,7 @@ pub(crate) struct PendingCost {
 #[derive(Clone)]
 struct SharedMeter(Arc<Mutex<CostMeter>>);
 
-/// Notes the keys of the limits while the request still has its headers.
+/// Notes the rate limit keys to which the cost that the response reports will be charged, while the request still has its headers.
 #[inline(always)]
 pub(super) fn begin(admitted: &AdmittedRequest<'_>, parts: &Parts, context: &mut RequestContext) {
     if let Some(live) = &admitted.live_route.cost {
@@ -44,7 +44,7 @@ pub(super) fn begin(admitted: &AdmittedRequest<'_>, parts: &Parts, context: &mut
     }
 }
 
-/// Begins to read the response, if an endpoint has made it for this request.
+/// Begins to read the request's rate limit cost from the response, if an endpoint has made the response for this request.
 #[inline(always)]
 pub(super) fn watch(response: &mut Response<ResponseBody>, action: &PreparedAction<'_>, context: &RequestContext) {
     if let Some(cost) = &context.cost {

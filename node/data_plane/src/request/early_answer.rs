@@ -20,9 +20,9 @@ use http::{HeaderValue, Method, Response, request::Parts};
 
 pub enum EarlyAnswer<'a> {
     Rejected(Rejection),
-    /// The listener answers the request itself.
+    /// The request is for a built-in path of the listener, such as `/metrics`.
     Page(ListenerPage, Box<CheckedRequest<'a>>),
-    /// A page of a login, or a navigation that is sent to one.
+    /// A request for a path of the browser login, such as its callback, or a navigation that is redirected to sign in.
     Login(Box<LoginVisit>),
     /// A CORS preflight for this method.
     Preflight {

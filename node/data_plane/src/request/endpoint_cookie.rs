@@ -47,14 +47,14 @@ pub fn side<'a>(to: &'a LiveForward, headers: &HeaderMap) -> Option<&'a RouteSer
     })
 }
 
-/// Whether a line of `Cookie` has only this cookie, which says nothing about who the caller is.
+/// Whether a line of `Cookie` has only the session affinity cookie, which says nothing about who the caller is.
 pub(super) fn is_alone(line: &HeaderValue, service: &LiveService) -> bool {
     let BalancePolicy::Cookie { name, .. } = &service.service.balance else { return false };
     let value = line.as_bytes().strip_prefix(name.as_bytes()).and_then(|rest| rest.strip_prefix(b"="));
     value.is_some_and(|value| value.iter().all(u8::is_ascii_hexdigit))
 }
 
-/// The id of the endpoint that the caller's cookie marks.
+/// Returns the id of the endpoint that the caller's session affinity cookie points to.
 #[cold]
 pub fn marked_endpoint(service: &LiveService, headers: &HeaderMap, secret: impl FnOnce() -> KeyWriter) -> Option<u64> {
     let BalancePolicy::Cookie { name, .. } = &service.service.balance else { return None };
@@ -70,7 +70,7 @@ pub(super) fn answering_endpoint(service: &LiveService, context: &RequestContext
     endpoints.upstreams.iter().zip(&endpoints.ids).find(|(upstream, _)| Arc::ptr_eq(upstream, &attempt.upstream)).map(|(_, id)| *id)
 }
 
-/// Sets the cookie, unless the caller's own marks the endpoint that has answered.
+/// Sets the session affinity cookie, unless the caller's cookie already points to the endpoint that has answered.
 pub(super) fn set(headers: &mut HeaderMap, forward: &PreparedForward<'_>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
     let service = &**forward.to.service;
     let BalancePolicy::Cookie { name, max_age_s } = &service.service.balance else { return };

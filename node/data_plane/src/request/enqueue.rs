@@ -18,14 +18,14 @@ use std::{num::NonZeroU64, sync::Arc};
 
 pub(super) const X_SHOAL_MESSAGE_ID: HeaderName = HeaderName::from_static("x-shoal-message-id");
 
-/// The caller's headers that every message keeps: those about its body, its conditions and its trace.
+/// The caller's headers that every queued message keeps: those about its body, its preconditions and its trace.
 const KEPT: &str = "content-type content-encoding content-language content-range idempotency-key if if-match if-none-match \
                     if-unmodified-since via traceparent tracestate b3 x-b3-traceid x-b3-spanid x-b3-parentspanid x-b3-sampled x-b3-flags";
 
 /// The headers of a queue's 202, 503 and status page that CORS exposes to pages of other origins.
 pub(super) const EXPOSED: [HeaderName; 3] = [header::LOCATION, header::RETRY_AFTER, X_SHOAL_MESSAGE_ID];
 
-/// Marks a message whose outcome a status page shows. It is not delivered.
+/// An internal header that marks a queued message whose outcome the caller can poll on a status page. The header is not delivered.
 pub(super) const X_SHOAL_HAS_PAGE: HeaderName = HeaderName::from_static("x-shoal-has-page");
 
 /// Returns the route's `enqueue` settings if this request is to be stored in a queue, which may depend on `Prefer: respond-async`.

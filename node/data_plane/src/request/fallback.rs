@@ -21,9 +21,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A saved copy of a request's headers and body, with the fallback services that it may still be sent to.
 pub(super) struct Spare<'a> {
-    /// The route or operation that the request was admitted to, and the path for its own service.
+    /// The route or API operation that the request was admitted to, and the upstream path for its primary service, before any fallback.
     first: (&'a LiveRoute, PathAndQuery),
-    /// The fallbacks that have not been tried yet.
+    /// The fallback services that have not been tried yet.
     left: &'a [LiveFallback],
     headers: HeaderMap,
     body: Bytes,
@@ -124,7 +124,7 @@ impl<'a> Spare<'a> {
     }
 }
 
-/// Why the request goes on to `next`. `None` if the caller gets this answer.
+/// Returns why the request goes on to the fallback service `next`. `None` if the caller gets this answer.
 fn failure(answer: &Result<Response<ResponseBody>, Rejection>, next: &LiveFallback) -> Option<&'static str> {
     use Rejection::*;
     match answer {

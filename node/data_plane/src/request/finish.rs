@@ -104,7 +104,7 @@ pub(super) fn complete_head(response: &mut Response<ResponseBody>, context: &mut
     }
 }
 
-/// Completes an answer of shoal's own: adds the request's id, and makes the changes that are to be made `always`.
+/// Completes a response that shoal itself has made: adds the request id, and applies the route's header edits that have `always`.
 pub(super) fn own_answer(mut response: Response<ResponseBody>, context: &RequestContext) -> Response<ResponseBody> {
     response.headers_mut().insert(&X_REQUEST_ID, context.request_id().header());
     error_pages::edit_headers(response.headers_mut(), context);

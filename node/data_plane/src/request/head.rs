@@ -50,7 +50,7 @@ pub struct CheckedRequest<'a> {
     pub is_origin_written: bool,
     /// The caller's headers, cookies and parameters that the route's placeholders or expressions read. `None` if they read none.
     pub(super) sent: Option<Box<SentValues>>,
-    /// The parts of the head that only a transparent route accepts, if there are any.
+    /// The parts of the request head, if any, that only a `transparent` route (one that passes requests on as sent) accepts.
     pub(super) set_aside: MaybeSetAside,
     /// The path as the caller has sent it. `None` unless the route is transparent, and endpoints may read the path in several ways.
     pub(super) sent_path: Option<Box<SentPath>>,

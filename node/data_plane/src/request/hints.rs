@@ -25,7 +25,8 @@ fn or_transparent(topic: &'static str, text: &str, route: Option<&Route>) -> Hin
     hint(topic, if is_possible { format!("{text}, or write `transparent = true` into the route") } else { text.into() })
 }
 
-/// Returns the hint for a rejection. `None` if no limit or default has caused it, and for those of guards, which have notes of their own.
+/// Returns the hint that tells operators which setting would have avoided a rejection. `None` if no limit or default has caused it, and for
+/// rejections by access rules, which have log notes of their own.
 #[cold]
 pub fn of_rejection(why: &Rejection, route: Option<&Route>, listener: &ListenerConfig) -> Option<Hint> {
     let bounds = route.map_or(&listener.bounds, |route| route.bounds_at(listener));

@@ -103,14 +103,15 @@ pub trait AdmitHooks {
     /// name.
     fn check_login(&self, login: &LoginAttempt) -> Result<(), Duration>;
 
-    /// Reports whether a password that was checked from memory is right.
+    /// Reports whether a password that was checked against cached results, without slow hashing, is right.
     fn login_checked(&self, _login: &LoginAttempt, _is_right: bool) {}
 
     /// Reports that the caller has shown a credential of this identity. `is_refused` if the credential was revoked, has expired or is
     /// disabled.
     fn caller_identified(&mut self, identity: &Arc<Identity>, is_refused: bool);
 
-    /// Reports that the caller has shown a valid key that does not allow this request. `is_misplaced` if that is because of its address.
+    /// Reports that the caller has shown a valid API key that does not allow this request. `is_misplaced` if that is because of the
+    /// caller's address.
     fn key_denied(&mut self, identity: &Arc<Identity>, _is_misplaced: bool) {
         self.caller_identified(identity, false);
     }
@@ -139,7 +140,8 @@ pub trait AdmitHooks {
         self.provider_tried(provider, identify::GRANTED, None);
     }
 
-    /// Reports that a provider cannot decide from memory. `why` is the reason why a token is not accepted with the keys at hand.
+    /// Reports that an authentication provider cannot decide without waiting. `why` is the reason why a token is not accepted with the
+    /// issuer's keys at hand.
     fn provider_waits(&mut self, _provider: &LiveProvider, _why: Option<&TokenRefusal>) {}
 
     /// Refuses the request if the node itself is too overloaded for one of this importance.
@@ -147,7 +149,7 @@ pub trait AdmitHooks {
         Ok(())
     }
 
-    /// Asks the providers that cannot decide from memory.
+    /// Asks the authentication providers that have to wait: for an issuer's keys, a slow hash, the body or an external service.
     async fn ask_providers(
         &mut self,
         pending: PendingIdentity,
@@ -156,7 +158,7 @@ pub trait AdmitHooks {
         body: &mut IncomingBody,
     ) -> Result<Option<Arc<Identity>>, Rejection>;
 
-    /// Whether all values that a condition reads are known for the request. If not, the condition counts as true.
+    /// Whether all values that a route's CEL condition reads are known for the request. If not, the condition counts as true.
     #[inline(always)]
     fn can_evaluate(&mut self, _condition: &Arc<Expression>) -> bool {
         true

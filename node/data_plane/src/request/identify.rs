@@ -51,7 +51,7 @@ use tally::Tally;
 /// The result of a provider that accepts a caller, in metrics and explanations.
 pub const GRANTED: &str = "granted";
 
-/// The result of a provider that is not asked, because the caller's network is in `auth.except`.
+/// The result of an authentication provider that is not asked, because the caller's network is in `auth.except`.
 const EXEMPT: &str = "exempt";
 
 /// After this many unknown keys on one connection, each further one is answered after `WRONG_KEY_DELAY`, which slows down guessing. Trusted
@@ -107,7 +107,8 @@ pub struct MatchedRequest<'a> {
 
 /// An authentication that is not finished, because some providers have to wait before they can decide.
 pub struct PendingIdentity {
-    /// The providers that have to wait, each by its index among the providers of the route, with the reason.
+    /// The authentication providers that cannot decide without waiting, each by its index among the providers of the route, with the
+    /// reason.
     waiting: Vec<(usize, WaitReason)>,
     tally: Tally,
     /// Header edits that pass on the tokens and ids which authentication providers have accepted.
@@ -248,8 +249,8 @@ impl PendingIdentity {
         }
     }
 
-    /// Counts the answer of a provider, which accepts a proven identity only if the route's rules allow it. Returns whether other providers
-    /// can still change the outcome.
+    /// Records the answer of an authentication provider, which accepts a proven identity only if the route's rules allow it. Returns
+    /// whether other providers can still change the outcome.
     fn count(
         &mut self,
         inquiry: &Inquiry<'_>,
@@ -421,7 +422,7 @@ fn identify_by_key(
         .map(|()| key.identity().clone())
 }
 
-/// Checks a password from memory. `None` if it has to be hashed first.
+/// Checks a password against the cached results of earlier checks. `None` if it has to be hashed first.
 fn check_login(passwords: &PasswordFile, login: &LoginAttempt, hooks: &impl AdmitHooks) -> Option<Result<Arc<Identity>, PasswordRefusal>> {
     // Before the password is looked at, so that a caller that has to wait learns nothing about it.
     if let Err(wait) = hooks.check_login(login) {

@@ -54,7 +54,7 @@ pub struct KeyInputs<'a> {
     pub route: &'a Route,
     /// The caller's identity. `None` where the caller has proven nothing.
     pub identity: Option<&'a Identity>,
-    /// The limits whose `when` leaves the request out.
+    /// The limits that do not apply to the request, because it does not meet their `when` condition.
     pub exempt: &'a [LimitName],
 }
 
@@ -65,7 +65,7 @@ impl<'a> LimitResult<'a> {
 }
 
 impl KeyInputs<'_> {
-    /// Passes the value of one key part to `take`; returns false where the request has none.
+    /// Passes the request's value for one part of a limit's key, such as a header, to `take`. Returns false if the request has none.
     pub(crate) fn read_part(&self, part: &KeyPart, take: &mut impl FnMut(&[u8])) -> bool {
         self.value(part, ValueChoice::Only, take)
     }
@@ -131,7 +131,8 @@ impl KeyInputs<'_> {
         live.limit.key.iter().map(one).collect()
     }
 
-    /// The plan of the credential or its client, or else that of the first provider of the route that has one.
+    /// Returns the caller's rate limit plan: that of the credential or its client, or else that of the route's first authentication
+    /// provider that has one.
     pub fn plan(&self) -> Option<Arc<str>> {
         self.identity?.plan().or_else(|| self.route.providers.iter().find_map(|provider| provider.plan.clone()))
     }
@@ -250,9 +251,9 @@ pub struct LimitResult<'a> {
     /// The limits' decision. `None` where no limit applies, and while the decision is pending. Boxed, because every request moves this
     /// struct several times.
     decision: Option<Box<Decision>>,
-    /// The indices of the limits that were checked; `None` where all of them were.
+    /// The indices of the route's rate limits that were checked; `None` where all of them were.
     checked_limits: Option<Vec<usize>>,
-    /// The keys for all checks, while another node or a store has to decide some of them.
+    /// The rate limit keys for all of the request's checks, kept while another node or Redis has to decide some of them.
     undecided_keys: Vec<KeyHash>,
 }
 
@@ -282,7 +283,7 @@ pub(super) fn peek(request: MatchedRequest<'_>, parts: &Parts, hooks: &mut impl 
     check_limits(live, &keys, false, |checks| hooks.peek_limits(checks)).map(drop).inspect_err(|why| hooks.limit_refused(why, &keys))
 }
 
-/// Waits for the nodes and the store that decide what [`take`] has left open.
+/// Waits for other nodes and Redis to decide the rate limits that [`take`] could not decide locally.
 pub(super) async fn take_remotely(
     limits: &mut LimitResult<'_>,
     checked: &CheckedRequest<'_>,

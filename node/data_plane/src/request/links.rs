@@ -17,7 +17,8 @@ pub struct LinkMap<'a> {
 }
 
 impl<'a> LinkMap<'a> {
-    /// Builds the link mapping for a request. `None` if the route keeps links.
+    /// Builds the mapping from the endpoint's URLs in response headers to those that the caller uses. `None` if the route does not rewrite
+    /// them.
     pub fn of(admitted: &'a AdmittedRequest<'a>) -> Option<Self> {
         let route = &admitted.live_route.route;
         let checked = &admitted.checked;
@@ -141,7 +142,7 @@ impl<'a> LinkMap<'a> {
                 .any(|it| is_at(&it.endpoint.host, it.endpoint.port) || it.address.is_some_and(|at| is_at(&at.ip().to_string(), at.port())))
     }
 
-    /// Whether this is the `host` of the service.
+    /// Whether the service's `host` setting makes this name the `Host` header of its requests.
     fn is_named(&self, host: &str) -> bool {
         matches!(&self.service.service.host, HostHeaderPolicy::Name(name) if name.as_bytes().eq_ignore_ascii_case(host.as_bytes()))
     }

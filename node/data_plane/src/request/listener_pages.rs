@@ -47,7 +47,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A page that a listener answers itself.
+/// A built-in path, such as `/metrics`, that a listener answers itself rather than through a route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ListenerPage {
     Health(HealthProbe),
@@ -73,7 +73,7 @@ pub enum HealthProbe {
     Started,
 }
 
-/// What the listener's own pages need in addition to the request's context.
+/// What the listener's built-in paths, such as `/auth` and `/metrics`, need in addition to the request's context.
 pub struct ListenerPages {
     token_service: Arc<TokenService>,
     /// Sends requests to the issuers of logins.
@@ -119,7 +119,7 @@ impl HealthProbe {
 }
 
 impl ListenerPage {
-    /// The page at this path, if the listener serves it.
+    /// Returns the built-in page, such as `/readyz`, at the request's path, if the listener serves it.
     #[inline]
     pub(crate) fn of(request: &CheckedRequest<'_>, listener: &ListenerConfig, tokens: &TokensConfig) -> Option<Self> {
         let path = &*request.path.text;

@@ -25,7 +25,7 @@ use config::RoutingRequest;
 use http::{Method, header, request::Parts};
 use std::sync::Arc;
 
-/// The pages below the `path` of a login provider.
+/// The built-in OpenID Connect paths, such as the callback, below the `path` of a browser login provider.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LoginPage {
     Start,
@@ -40,17 +40,17 @@ enum LoginPage {
 /// A request that the browser login answers by itself: one for a login page, or one that a route has refused for want of a session.
 pub struct LoginVisit {
     page: LoginPage,
-    /// The login providers that have this path: at least one, because several may share a path.
+    /// The browser login providers that serve the request's login path: at least one, because several may share a path.
     logins: Vec<Arc<UsedLogin>>,
     site: Site,
     cookies: Box<LoginCookies>,
-    /// The path and query of the request if `refusal` is set, otherwise only its query.
+    /// The path and query of the request if a route has refused it for want of a login session, otherwise only its query.
     target: String,
     /// The route's rejection of the request, which a script would have got instead of a login. `None` for a request to a login page.
     pub refusal: Option<Rejection>,
     /// The configuration document of the route that has refused the request.
     document: Option<String>,
-    /// Whether a request for the first login's callback would reach that login.
+    /// Whether a request for the OpenID Connect callback path of the first provider in `logins` would reach that provider.
     has_callback: bool,
     is_navigation: bool,
     /// Whether the user or a page of this host has caused the request, and no other site.

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 const SESSION: HeaderName = HeaderName::from_static("mcp-session-id");
 
-/// For each operation, whether the caller may call it. It is among the extensions of a request for the list of tools.
+/// A request extension for MCP's `tools/list` that says, for each operation of the route, whether the caller may call it.
 #[derive(Clone)]
 pub(super) struct ShownTools(pub(super) Arc<[bool]>);
 

@@ -49,7 +49,7 @@ pub(super) struct Copies {
     /// The mirrors that were chosen for the request and do not get it, each with the reason.
     skipped: Vec<(Arc<LiveMirror>, CopyResult)>,
     targets: Vec<Target>,
-    /// The copied request and its body. `None` without targets. The body is `None` if the request has none.
+    /// The request and body to mirror. `None` if no mirror service gets a copy. The body is `None` if the request has none.
     request: Option<(CopiedRequest, Option<oneshot::Receiver<Copied>>)>,
 }
 

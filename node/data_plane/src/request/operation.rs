@@ -16,8 +16,8 @@ use actors::credentials::identity::{AccessDenial, Identity};
 use config::{BodyOperations, LimitMode};
 use http::{HeaderMap, header, request::Parts};
 
-/// Replaces `live` by the route of the operation that the request body names. If the operation refuses the caller, the request goes on as
-/// if the route had refused it.
+/// Replaces `live` by the route's variant for the API operation or MCP tool that the request body names. If the operation refuses the
+/// caller, the request goes on as if the route had refused it.
 pub(super) async fn choose<'a>(
     live: &mut &'a LiveRoute,
     caller: &mut Identification,

@@ -31,7 +31,7 @@ struct HeldPlace {
 /// The decision of a concurrency limit about a request.
 pub enum PlaceVerdict {
     Taken(Place),
-    /// A slot is free, but is not taken because the request is only explained.
+    /// A slot of the concurrency limit is free, but is not taken because the request is only simulated, as by `shoal explain`.
     Free,
     Full,
 }

@@ -8,8 +8,8 @@ use crate::live::{
 use config::Importance;
 use http::request::Parts;
 
-/// Refuses a request if the node is overloaded. This comes after the caller is known from memory, because its plan may decide, and before
-/// anything waits or takes from a limit.
+/// Refuses a request if the node is overloaded. This comes after the authentication that needs no waiting, because the caller's plan may
+/// decide, and before anything waits or is charged to a limit.
 #[inline]
 pub(super) fn check(
     live: &LiveRoute,

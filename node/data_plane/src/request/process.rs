@@ -49,7 +49,7 @@ enum Stop {
     Answered(RefusedResponse),
     /// The processor has not answered in time, or its answer is invalid.
     Failed(String),
-    /// The body is too large to show, or has broken off.
+    /// The body is too large to send to the external processor, or has broken off.
     Unread(Rejection),
 }
 
@@ -156,7 +156,7 @@ fn shown_request(admitted: &AdmittedRequest<'_>, parts: &Parts, context: &Reques
 }
 
 impl Asked<'_, '_> {
-    /// Whether the request has a body to show. Only a request that is forwarded has one.
+    /// Whether the request has a body to send to an external processor. Only a request that is forwarded has one.
     fn has_body(&self) -> bool {
         matches!(self.admitted.action, ResolvedAction::Forward(_)) && !self.body.is_end_stream()
     }

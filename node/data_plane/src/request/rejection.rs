@@ -76,7 +76,7 @@ pub enum Rejection {
     TokenForbidden(AccessDenial, HeaderValue),
     /// A condition of `require` is false, or has failed.
     Condition,
-    /// An external service refuses the caller, with this response.
+    /// An external authorisation service refuses the caller, with this response.
     External(RefusedResponse),
     /// A processor has answered in the endpoint's place.
     Processor(RefusedResponse),
@@ -84,7 +84,7 @@ pub enum Rejection {
     ProcessorFailed,
     /// A processor has failed on the response, or the response is too large to show to it.
     ResponseUnprocessed,
-    /// The service that decides about callers does not answer.
+    /// The external authorisation service does not answer.
     ExternalUnavailable,
     /// The node has had no contact with a region for too long to know whether the credential is still valid.
     Stale,
@@ -148,11 +148,11 @@ pub enum Rejection {
     Call(CallRefusal),
     /// The service has not described its gRPC methods yet.
     NoMethods,
-    /// The endpoint's response to a gRPC call cannot be translated.
+    /// The endpoint's response to a gRPC call cannot be translated into the caller's protocol.
     Answer(BadAnswer),
     /// The OpenAPI document has no operation for the request. The list has the methods that the document has for the path.
     NoOperation(Vec<Method>),
-    /// The request body names none of the operations that its route defines.
+    /// The request body names none of the API operations or MCP tools that its route defines.
     Operation(OperationRefusal),
     /// The route validates or transforms requests, and refuses this request's body or parameters.
     Body(Box<BodyFault>),

@@ -57,8 +57,9 @@ pub(crate) struct StreamedBody {
     upstream_body: UpstreamBody,
     idle_max: Duration,
     idle: Option<Pin<Box<Sleep>>>,
-    /// The upload that may still go on, and how many bytes of it had come when `idle` was set.
+    /// The status of the request body's upload, which may still go on.
     upload: Option<Arc<UploadStatus>>,
+    /// How many bytes of the request body had come when the `idle` timer was set.
     uploaded: u64,
     /// Whether response bytes have arrived since the `idle` timer was set.
     has_progressed: bool,
@@ -100,7 +101,7 @@ pub(crate) enum UpstreamBody {
         body: Box<UpstreamBody>,
         logout: Logout,
     },
-    /// A body that a fetch of the cache reads and relays.
+    /// A body that the cache is fetching from an endpoint and relaying to the caller.
     Relayed(Box<RelayedBody>),
     File(Box<FileBody>),
     /// The body is complete or failed, and its connection was released.

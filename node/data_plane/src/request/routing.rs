@@ -69,7 +69,7 @@ pub(super) fn find_route<'a>(
     Ok(live)
 }
 
-/// The route that [`find_route`] would find for a request that it does not end.
+/// Returns the route that [`find_route`] would find for a request, assuming that it does not answer the request early.
 pub(super) fn find_again<'t>(table: &'t RoutingTable, routing: &RoutingRequest<'_>, parts: &Parts) -> Option<&'t Arc<Route>> {
     let asked_about = cors::preflight_method(parts).and_then(|method| table.find(&RoutingRequest { method: &method, ..*routing }, &mut ()));
     asked_about

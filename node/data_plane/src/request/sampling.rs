@@ -1,4 +1,4 @@
-//! Copies a request for the sample by which drafts are judged, without its secrets.
+//! Copies a request, without its secrets, into the traffic sample that is replayed to assess a proposed configuration.
 //!
 //! That happens once the route is known and before a credential is taken out of the head. Of a secret, only its name is kept, and what was
 //! decided by it: the answer of each provider, and whether the conditions of routes on it were met. Of a body, only its shape is kept.
@@ -154,7 +154,8 @@ fn kept_target(uri: &Uri, gateway: &GatewayConfig) -> Box<str> {
     target.as_str().into()
 }
 
-/// Records whether the request meets routes' conditions on secrets. Such a route can then be judged while its conditions stay the same.
+/// Records whether a sampled request meets routes' match conditions on secret values, which the sample does not keep. The request can then
+/// be replayed against such a route while its conditions stay the same.
 fn hidden_matches(sampled: &SampledRequest, table: &RoutingTable, request: &RoutingRequest<'_>) -> Vec<HiddenMatch> {
     let hides_parameter = !request.query.is_empty() && sampled.target.contains(HIDDEN_PARAMETER);
     if !hides_parameter && sampled.headers.iter().all(|(_, value)| value.is_some()) {

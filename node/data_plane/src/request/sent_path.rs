@@ -27,7 +27,7 @@ pub(crate) struct SentPath {
     pub(super) text: Option<String>,
     /// The unescaped path for the endpoint, if the caller has sent bytes that a URI may not contain, which `text` has escaped.
     pub(super) raw: Option<Box<[u8]>>,
-    /// The ways in which an endpoint may read the path. Empty unless the route has expressions.
+    /// The ways in which an endpoint may interpret an ambiguous request path. Empty unless the route has CEL expressions.
     pub(super) readings: Vec<String>,
 }
 
@@ -139,7 +139,8 @@ impl ReadRequest<'_> {
         parts.filter_map(|part| if let KeyPart::Path(name) = part { Some(&**name) } else { None })
     }
 
-    /// Checks that all readings of the path lead to the same rules. Returns the readings, as callers would have to send them.
+    /// Checks that all ways in which an endpoint may interpret the path lead to the same route and rules. Returns these interpretations, as
+    /// callers would have to send them.
     fn check_readings(&self, rest: &str) -> Result<Vec<String>, Rejection> {
         let readings = PathReadings::of(rest).ok_or(Rejection::Path(PathRefusal::TooManyReadings))?;
         if readings.leaves_root && self.is_confined() {
@@ -157,7 +158,8 @@ impl ReadRequest<'_> {
         Ok(readings)
     }
 
-    /// Describes the route or rule that this reading of the path meets and the request has not passed. The text follows "which".
+    /// Describes a route or rule that applies to this interpretation of an ambiguous path, and that the request has not passed. The text
+    /// follows "which" in a message.
     fn other_rule(&self, reading: &str) -> Result<Option<String>, Rejection> {
         let Self { live, checked, parts, arrival, .. } = *self;
         let snapshot = arrival.snapshot;

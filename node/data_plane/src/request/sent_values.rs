@@ -26,12 +26,14 @@ impl SentValues {
         self.0.iter().find(|(own, _)| own == name).map(|(_, sent)| sent)
     }
 
-    /// Returns a value for a placeholder. One that is empty or not UTF-8 counts as missing.
+    /// Returns the value of a header, cookie or query parameter for a template placeholder. One that is empty or not UTF-8 counts as
+    /// missing.
     pub(super) fn get(&self, name: &SentValue) -> Option<&str> {
         self.find(name)?.text.as_deref().filter(|text| !text.is_empty())
     }
 
-    /// Returns a value for an expression. A repeated one is unclear, because the endpoint may read any of its values.
+    /// Returns the value of a header, cookie or query parameter for a CEL expression. A repeated one is ambiguous, because the endpoint may
+    /// read any of its values.
     pub(super) fn input(&self, name: &SentValue) -> Option<InputValue<'_>> {
         Some(match self.find(name)? {
             SentText { is_repeated: true, .. } => InputValue::Unclear(REPEATED),
@@ -41,7 +43,8 @@ impl SentValues {
     }
 }
 
-/// Keeps the request's values that the route reads. `live` also names what its versions and operations read.
+/// Saves the headers, cookies and query parameters that the route's placeholders and expressions read. `live` also names those that its API
+/// versions and operations read.
 #[inline(always)]
 pub(super) fn keep(live: &LiveRoute, checked: &mut CheckedRequest<'_>, parts: &Parts) {
     if let Some(names) = live.route.named_headers.sent_values() {

@@ -123,7 +123,7 @@ pub(super) fn edit_headers(headers: &mut HeaderMap, edits: &HeaderEdits, render:
     }
 }
 
-/// Appends a capture to a parameter. Its escapes stay; characters that would end the parameter are escaped.
+/// Appends a path capture to a query parameter. Its percent escapes stay; characters that would end the parameter are escaped.
 fn push_capture(query: &mut String, capture: &str) {
     let mut pieces = capture.split('%');
     request_target::push_encoded(query, pieces.next().unwrap_or_default());

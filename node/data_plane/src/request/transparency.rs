@@ -1,4 +1,4 @@
-//! Lets a transparent route have what the strict rules refuse or remove.
+//! Lets a `transparent` route, which passes requests on as sent, have the parts of a request head that the strict checks refuse or remove.
 //!
 //! The head is checked before its route is known. So what only a transparent route takes is set aside there, and [`begin`] gives it back or
 //! refuses the request. No step in between sees it. `sent_path.rs` is the same for the path.
@@ -23,7 +23,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, request::Parts};
 
 #[derive(Default)]
 pub(crate) struct SetAside {
-    /// The rejection that the request gets unless its route is transparent.
+    /// The rejection that the request gets unless its route is `transparent`, which relaxes the checks of the request head.
     refusal: Option<Rejection>,
     /// Why the path has no strict normal form.
     pub(super) path_error: Option<TargetError>,
@@ -76,7 +76,8 @@ pub(super) fn take_underscored(headers: &mut HeaderMap, rule: UnderscoreRule, as
     }
 }
 
-/// Refuses what only a transparent route takes, unless the request is for one. Pages, logins and redirects then need not know of it.
+/// Refuses a request that has failed the strict checks of its head, unless it is for a `transparent` (pass-through) route. Built-in paths,
+/// logins and redirects then need not handle such requests.
 #[cold]
 pub(super) fn require_route(checked: &CheckedRequest<'_>, parts: &Parts, arrival: &Arrival<'_, '_>) -> Result<(), Rejection> {
     let Some(refusal) = checked.set_aside.as_ref().and_then(|aside| aside.refusal.as_ref()) else { return Ok(()) };
@@ -90,8 +91,8 @@ pub(super) fn require_route(checked: &CheckedRequest<'_>, parts: &Parts, arrival
     if is_taken { Ok(()) } else { Err(refusal.clone()) }
 }
 
-/// Gives a transparent route the parts of the head that were set aside, or refuses the request. To be called as soon as the route is known,
-/// so that its rules see the request that its endpoint gets.
+/// Gives a `transparent` (pass-through) route the parts of the request head that the strict checks have set aside, or refuses the request.
+/// To be called as soon as the route is known, so that its rules see the request that its endpoint gets.
 #[inline(always)]
 pub(super) fn begin(
     live: &LiveRoute,

@@ -23,7 +23,8 @@ pub struct UpstreamHead<'a> {
 }
 
 impl UpstreamHead<'_> {
-    /// Removes what the endpoint must not get, and adds what shoal tells it. `added` is asked only if the route names one of those headers.
+    /// Removes the request headers that the endpoint must not get, and adds shoal's own. `added` is called only if the route's
+    /// configuration names one of the headers that shoal adds.
     #[inline(always)]
     pub fn replace_own<'h>(
         self,
@@ -96,7 +97,8 @@ impl UpstreamHead<'_> {
         }
     }
 
-    /// Removes the caller's other spellings of the headers that the route, its services or its processors change.
+    /// Removes the caller's headers whose names are lookalike spellings of those that the route, its services or its external processors
+    /// change.
     #[cold]
     fn remove_lookalikes(self, headers: &mut HeaderMap, of_services: Option<&ServiceHeaders>, processed: Option<&ProcessedHeaders>) {
         let edits = [&self.live.route.request.headers].into_iter().chain(self.target.to.share.as_ref().map(|share| &share.request));

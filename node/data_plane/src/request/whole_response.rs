@@ -26,7 +26,8 @@ use http_body::Body as _;
 #[derive(Default)]
 pub(super) struct Awaited {
     pub(super) streams: OpenStreams,
-    /// The conditional headers that name the caller's cached copies. No source can compare them with what a processor makes.
+    /// The caller's conditional headers, such as `If-None-Match`. No endpoint, file or cache can evaluate them for a body that an external
+    /// processor makes.
     held: Conditions,
 }
 
@@ -37,7 +38,7 @@ pub(super) struct WholeBody {
     pub(super) trailers: Option<HeaderMap>,
 }
 
-/// The tag of a body that a processor has changed. It is among the extensions of its response.
+/// A response extension with the checksum of a body that an external processor has changed, from which the `ETag` gets a suffix.
 #[derive(Clone)]
 struct ProcessedBody(u32);
 
@@ -46,7 +47,8 @@ pub(super) fn takes(live: &LiveRoute) -> bool {
     live.reads_responses
 }
 
-/// Changes a request to ask for the whole response, uncompressed, and to name the caller's cached copies as their source knows them.
+/// Changes a request to ask for the whole response, uncompressed, and with the caller's entity tags in the form that the endpoint, file or
+/// cache knows.
 #[inline(never)]
 pub(super) fn ask(
     awaited: &mut Option<Box<Awaited>>,

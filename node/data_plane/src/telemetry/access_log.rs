@@ -221,7 +221,7 @@ impl AccessLog {
         }
     }
 
-    /// Why the last lines could not be written.
+    /// Why the last access log lines could not be written.
     pub fn failure(&self) -> Option<String> {
         lock(&self.failure).clone()
     }

@@ -1,4 +1,5 @@
-//! What a node has answered, by route. The trial of a change compares these numbers between nodes.
+//! A node's response counts, by route. When one node serves a configuration change first, as a canary, these counts are compared between
+//! nodes.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -7,7 +8,7 @@ use std::collections::BTreeMap;
 /// scrapes.
 pub type AnswerCounts = BTreeMap<String, RouteAnswers>;
 
-/// Responses by their status, whether shoal or the endpoint made them.
+/// The numbers of a route's responses by status, whether shoal or the endpoint made them.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RouteAnswers {

@@ -58,7 +58,7 @@ struct Parts {
     last_id: u64,
 }
 
-/// The events of one kind with their ids, in the order in which they were added.
+/// The event log's entries of one kind with their ids, in the order in which they were added.
 #[derive(Debug, Default)]
 struct Part {
     events: VecDeque<(u64, Event)>,
@@ -68,7 +68,7 @@ struct Part {
 }
 
 impl EventKind {
-    /// All kinds of events, in the order of their parts of the event log.
+    /// All kinds of events, in the order of the event log's buffers, of which each kind has one.
     pub const ALL: [Self; 8] =
         [Self::Node, Self::Member, Self::Config, Self::Endpoint, Self::Limit, Self::Certificate, Self::Actor, Self::Problem];
 

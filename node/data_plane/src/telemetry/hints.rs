@@ -4,18 +4,19 @@ use super::log;
 use cluster::{lock, stable_hash};
 use std::{collections::HashSet, sync::Mutex};
 
-/// The most hints that the node's log gets. Further hints are shown only with their requests.
+/// The most troubleshooting hints that the node's log gets. Further hints are shown only with their requests.
 const LOGGED_MAX: usize = 1_000;
 
 #[derive(Clone, Debug)]
 pub struct Hint {
-    /// Identifies the kind of hint. It is equal for hints that differ only in what a caller has sent.
+    /// Identifies the kind of troubleshooting hint. It is equal for hints that differ only in what a caller has sent.
     pub(crate) topic: &'static str,
     pub text: String,
 }
 
 impl Hint {
-    /// The setting that would let the request pass, if it is a limit or a default of shoal. Guards and faults of endpoints have none.
+    /// The setting that would let the request pass, if it is a limit or a default of shoal. Hints about access rules and faults of
+    /// endpoints have none.
     pub(crate) fn setting(&self) -> Option<&'static str> {
         Some(match self.topic {
             "max_body" | "encoded_slash" | "semicolon" | "double_escape" | "websocket" => self.topic,

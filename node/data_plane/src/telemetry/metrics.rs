@@ -53,8 +53,8 @@ pub struct Metrics {
     series_max: AtomicUsize,
     /// The counter of series beyond `max_series`. It is a handle to the cell in its family, so that counting needs no look-up.
     dropped: Counter,
-    /// The configuration objects that have series and may be gone. Routes and services, of which there are thousands, are here only until
-    /// they are found in a revision.
+    /// The configuration objects that have metric series and may no longer be configured. Routes and services, of which there are
+    /// thousands, are here only until they are found in a configuration revision.
     to_check: Mutex<BTreeSet<(ConfigObject, Box<str>)>>,
 }
 

@@ -21,7 +21,8 @@ use std::{
 /// The most subjects (the things that a problem is about) that are listed for one kind of problem.
 const SUBJECTS_MAX: usize = 50;
 
-/// The most characters of a subject and of a detail, parts of which come from other programs.
+/// The most characters in the subject and in the detail text of an entry in the node's list of problems. Parts of them come from other
+/// programs.
 const TEXT_MAX: usize = 300;
 
 /// How long a problem must last before its beginning and its end are written to the event log.

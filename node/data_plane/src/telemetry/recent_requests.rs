@@ -25,17 +25,17 @@ pub enum RequestKind {
     Slow,
     /// A request that succeeded after an attempt that had failed.
     Retried,
-    /// A request that was chosen at random from all others.
+    /// A request that was chosen at random from those that have not failed and were not refused, slow or retried.
     Sampled,
 }
 
-/// All kinds of remembered requests, in the order of their parts of the memory.
+/// All kinds of recent requests that are kept for operators, in the order of their buffers.
 const KINDS: [RequestKind; 5] = [RequestKind::Failed, RequestKind::Refused, RequestKind::Slow, RequestKind::Retried, RequestKind::Sampled];
 
-/// The share of the memory that each kind may use, in percent.
+/// The share of the memory for recent requests that each kind of request in `KINDS` may use, in percent.
 const SHARES: [u64; 5] = [40, 20, 15, 15, 10];
 
-/// The bytes that a record takes in addition to its text.
+/// The bytes that the record of a recent request takes in addition to its text.
 const OVERHEAD: u64 = 32;
 
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ pub struct RecentRequests {
     left_out: AtomicU64,
 }
 
-/// The records of one kind, the oldest first.
+/// The log records of recent requests of one kind, such as failed ones, the oldest first.
 #[derive(Debug, Default)]
 struct Part {
     records: VecDeque<Box<[u8]>>,
@@ -66,7 +66,7 @@ pub(crate) struct RequestOutcome {
 }
 
 impl RequestKind {
-    /// Returns why a request is remembered, or `None` if it is not. `chance` is random.
+    /// Returns why a request is kept in the list of recent requests, or `None` if it is not. `chance` is random.
     pub(crate) fn of(outcome: &RequestOutcome, settings: &RecentRequestsConfig, chance: u64) -> Option<Self> {
         if settings.memory.0 == 0 {
             return None;
@@ -115,7 +115,7 @@ impl RecentRequests {
         }
     }
 
-    /// All records with their kind. Those of one kind are in the order in which they came.
+    /// Returns the log records of all recent requests with their kind. Those of one kind are in the order in which they came.
     pub fn all(&self) -> Vec<(RequestKind, Box<[u8]>)> {
         let of = |kind: RequestKind| {
             let part = lock(&self.parts[kind as usize]);

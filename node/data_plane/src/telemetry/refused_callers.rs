@@ -15,7 +15,7 @@ use std::{
 pub const CALLERS_MAX: usize = 64;
 /// The most limits whose refusals are counted at the same time.
 const LIMITS_MAX: usize = 1_024;
-/// Length of a period. Results include the current period and the one before.
+/// The length of the periods in which each limit's most refused callers are counted. Results include the current period and the one before.
 const PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Default)]

@@ -63,7 +63,8 @@ impl RequestSample {
         if chance & mask == 0 { Some(mask + 1) } else { None }
     }
 
-    /// Adds a request to the sample; to be called for each one that was drawn. `None` keeps nothing, and lowers the rates all the same.
+    /// Adds a request to the traffic sample; to be called for each one that `draw` has chosen. `None` keeps nothing, but still counts
+    /// towards lowering the sampling rates.
     pub(crate) fn add(&self, slot: SampleSlot, request: Option<SampledRequest>) -> Option<Arc<SampledRequest>> {
         let size = request.as_ref().map_or(0, SampledRequest::size);
         let request = request.map(Arc::new);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub struct RuleNotes {
-    /// The condition that has refused the request, or else the first expression that has failed.
+    /// The route's CEL condition that has refused the request, or else the first expression whose evaluation has failed.
     pub condition: Option<Arc<Expression>>,
     pub condition_error: Option<String>,
     processors: Vec<(Arc<str>, ProcessorResult)>,
@@ -16,7 +16,7 @@ pub struct RuleNotes {
     pub login: Option<String>,
     /// Whether the reason in `login` came by way of the browser, and not from the issuer itself.
     pub(crate) is_login_error_relayed: bool,
-    /// The address at which a login that fails can begin again, as HTML.
+    /// The URL at which a failed browser login can be started again, as HTML for the error page.
     pub(crate) login_link: Option<String>,
     /// Whether the request is refused only because its login session cannot be used any more. Bans do not take that for guessing
     /// credentials.

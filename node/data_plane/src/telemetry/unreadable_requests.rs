@@ -14,10 +14,10 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// How long requests are counted before their number is logged.
+/// How long unparsable requests are counted before their number is logged.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// The most pairs of address and cause that are counted separately.
+/// The most pairs of caller address and cause for which unparsable requests are counted separately.
 const KINDS_MAX: usize = 1024;
 
 /// Why a request was refused, and how the node responded.
@@ -34,22 +34,22 @@ pub(crate) struct UnreadableCause {
 #[derive(Default)]
 pub struct UnreadableRequests {
     counts: Mutex<UnreadableCounts>,
-    /// Notified when a request was refused.
+    /// Notified when a request was refused because it could not be parsed.
     work_available: Notify,
 }
 
-/// Counts by address and cause. The address is `None` for requests beyond `KINDS_MAX`.
+/// The counts of unparsable requests by caller address and cause. The address is `None` for requests beyond `KINDS_MAX`.
 #[derive(Default)]
 struct UnreadableCounts(BTreeMap<(Option<IpAddr>, UnreadableCause), UnreadableCount>);
 
 struct UnreadableCount {
     since: Instant,
-    /// The number of requests that were refused after `since` and are not logged yet.
+    /// The number of unparsable requests that were refused after `since` and are not logged yet.
     count: u64,
 }
 
 impl UnreadableCounts {
-    /// Counts a request. Returns whether to log it at once.
+    /// Counts a request that could not be parsed. Returns whether to log it at once.
     fn count(&mut self, address: IpAddr, cause: UnreadableCause, now: Instant) -> bool {
         if let Some(kind) = self.0.get_mut(&(Some(address), cause)) {
             kind.count += 1;
@@ -61,7 +61,8 @@ impl UnreadableCounts {
         has_room
     }
 
-    /// Returns the counts whose period is over, or all of them, and resets them. Pairs without further requests are removed.
+    /// Returns the counts of unparsable requests whose logging period is over, or all of them, and resets them. Pairs of address and cause
+    /// without further requests are removed.
     fn take(&mut self, now: Instant, all: bool) -> Vec<(Option<IpAddr>, UnreadableCause, u64)> {
         let mut taken = Vec::new();
         self.0.retain(|(address, cause), kind| {
@@ -80,14 +81,14 @@ impl UnreadableCounts {
 }
 
 impl UnreadableRequests {
-    /// Counts a request. Returns whether to log it at once.
+    /// Counts a request that could not be parsed. Returns whether to log it at once.
     pub(crate) fn count(&self, address: IpAddr, cause: UnreadableCause, now: Instant) -> bool {
         let at_once = self.lock_counts().count(address, cause, now);
         self.work_available.notify_one();
         at_once
     }
 
-    /// Calls `write` after each period with refused requests, until the future is dropped.
+    /// Calls `write` after each logging period with unparsable requests, until the future is dropped.
     pub async fn run(&self, write: impl Fn()) {
         loop {
             self.work_available.notified().await;
@@ -98,7 +99,7 @@ impl UnreadableRequests {
         }
     }
 
-    /// Returns the counts whose period is over, or all of them, and resets them.
+    /// Returns the counts of unparsable requests whose logging period is over, or all of them, and resets them.
     pub(crate) fn take(&self, now: Instant, all: bool) -> Vec<(Option<IpAddr>, UnreadableCause, u64)> {
         self.lock_counts().take(now, all)
     }

@@ -45,7 +45,8 @@ pub(crate) enum UsageOutcome {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UsingClient<'a> {
     pub(crate) name: &'a Arc<str>,
-    /// Whether the client has shown an API key. Such clients have room of their own, which invented names cannot take.
+    /// Whether the client has shown an API key. Such clients have their own share of the rows in usage statistics, which invented names
+    /// cannot take.
     pub(crate) has_record: bool,
 }
 
@@ -56,7 +57,7 @@ pub(crate) enum CountedClient {
         name: Arc<str>,
         has_record: bool,
     },
-    /// All clients for which the table had no room.
+    /// All clients that are counted together because the worker's table of usage counts was full.
     Others,
 }
 
@@ -92,8 +93,9 @@ struct WorkerTable {
     names: HashSet<Arc<str>>,
 }
 
-/// Table keys for a missing name and for the clients without room. No real name has these memory addresses.
+/// The key for a missing name in the table of usage counts, which is keyed by the memory addresses of names. No real name has this address.
 const NO_NAME: usize = 0;
+/// The key for the clients that are counted together because the table of usage counts is full. No real name has this memory address.
 const OTHERS: usize = 1;
 
 impl UsageCounts {
@@ -102,7 +104,8 @@ impl UsageCounts {
         self.add(&mut lock(self.workers.own()), client, route, used);
     }
 
-    /// Counts a request whose client name is only a string of that request, and so has no lasting address.
+    /// Counts the usage of a request whose client name is a temporary string. The name is interned, because counts are keyed by its memory
+    /// address.
     pub(crate) fn record_named(&self, client: &str, route: &RouteId, used: &UsedRequest) {
         let mut table = lock(self.workers.own());
         let name = table.names.get(client).cloned().unwrap_or_else(|| client.into());
@@ -120,7 +123,7 @@ impl UsageCounts {
         counts.bytes_out += bytes_out;
     }
 
-    /// Takes what has been counted since the last call, one worker after the other.
+    /// Takes the usage counts collected since the last call, one worker after the other.
     pub(crate) fn take(&self) -> impl Iterator<Item = PairCounts> {
         self.workers.all().flat_map(|table| {
             // About as many will come again, and a large table that grows holds up its worker for milliseconds.

@@ -18,7 +18,7 @@ const HEAD_SIZE_MAX: usize = 4 << 10;
 pub(super) struct FileVersion {
     #[prost(uint64, tag = "1")]
     pub(super) number: u64,
-    /// The time up to which this version has counts, in seconds since 1970.
+    /// The time up to which this version of the usage file has counts, in seconds since 1970.
     #[prost(uint64, tag = "2")]
     pub(super) counted_until: u64,
     /// Whether this is the last version of the usage file, because the file's time span is over or its node has shut down cleanly.
@@ -30,7 +30,8 @@ pub(super) struct FileVersion {
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(super) struct BlockHead {
-    /// The file version that this block completes. Only the last block of a version has it, and the version counts once that is written.
+    /// The version of the usage file that this block completes. Only the last block of a version has it, and the version is valid once that
+    /// is written.
     #[prost(message, optional, tag = "1")]
     pub(super) completes: Option<FileVersion>,
     #[prost(bytes, tag = "2")]
@@ -45,7 +46,7 @@ pub(super) struct BlockHead {
 
 pub(super) struct Block {
     pub(super) head: BlockHead,
-    /// The offset in the file at which the block's rows begin.
+    /// The offset in the usage file at which the block's rows begin.
     offset: u64,
 }
 
@@ -133,7 +134,7 @@ impl FileContent<'_> {
         Some(Block { head, offset: offset + 8 + length as u64 }).filter(|block| block.end() <= self.length())
     }
 
-    /// Reads the compressed rows of a block. `None` if they are damaged.
+    /// Reads the compressed rows of a block of a usage file. `None` if they are damaged.
     pub(super) fn packed_rows(&self, block: &Block) -> Option<Vec<u8>> {
         self.read(block.offset, block.head.size as usize).ok().filter(|packed| crc32fast::hash(packed) == block.head.checksum)
     }

@@ -25,7 +25,7 @@ const KEPT_MAX: usize = 1_024;
 /// How long a caller waits for its usage page to be started. The pages are made one at a time.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The cached usage pages, by client and the beginning of the month.
+/// The cached responses of `/ratelimit/usage`, by client and the beginning of the month.
 type KeptPages = HashMap<(Arc<str>, u64), (Instant, Bytes)>;
 
 #[derive(Default)]

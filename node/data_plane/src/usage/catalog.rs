@@ -1,5 +1,5 @@
-//! The list of all files that any node has had, with their newest versions. Every node keeps the whole list, so that a report names a file
-//! that no member has any more. The [`History`] travels with it.
+//! The catalog: a list of all usage files that any node has had, with their newest versions. Every node keeps the whole list, so that a
+//! usage report can name a file that no member has any more. The [`History`] travels with it.
 
 use super::{
     AskFailure, Usage, UsageState,
@@ -23,7 +23,8 @@ use tokio::time::{sleep, timeout};
 const FETCH_INTERVAL: Duration = Duration::from_secs(5);
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How many times a new node without files looks for members. Until then it assumes that each member may know of earlier files.
+/// How many times a new node without usage files looks for cluster members. Until then it assumes that each member may know of earlier
+/// usage files.
 const FIRST_LOOKS: usize = 300;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,7 +47,8 @@ pub(super) struct KnownFile {
     pub(super) version: u64,
 }
 
-/// Returns a file's catalog key: its resolution, hour and id, so that the files of a report are next to each other.
+/// Returns a usage file's key in the list of all known files: its resolution, hour and id, so that the files of a report are next to each
+/// other.
 fn key_of(resolution: Resolution, begins: u64, id: u64) -> [u8; 12] {
     let time = (resolution as u32) << 24 | (begins / HOUR).min(0xff_ffff) as u32;
     std::array::from_fn(|at| if at < 4 { time.to_be_bytes()[at] } else { id.to_be_bytes()[at - 4] })
@@ -70,7 +72,7 @@ impl Catalog {
         self.history = stored.inspect(|stored: &History| self.saved = stored.clone()).unwrap_or(History { began, doubts: Vec::new() });
     }
 
-    /// Adds the files that this node has, and forgets those that no node keeps any more.
+    /// Adds this node's usage files to the list of all known ones, and forgets those that no node keeps any more.
     pub(super) fn update(&mut self, store: &UsageStore, now: u64) {
         for file in store.files.values() {
             let FileName { resolution, begins, id, .. } = file.name;
@@ -82,7 +84,8 @@ impl Catalog {
         self.files.values.retain(|key, _| kept_since.get(usize::from(key[0])).is_some_and(|since| begin_of(key) >= *since));
     }
 
-    /// Saves the history, and with `is_whole` also the list of files. What cannot be saved now is tried again the next time.
+    /// Saves the usage history (since when usage was counted, and its possible gaps), and with `is_whole` also the list of known usage
+    /// files. What cannot be saved now is tried again the next time.
     pub(super) fn save(&mut self, world: &dyn World, is_whole: bool) {
         if is_whole {
             self.files.save(world);
@@ -95,7 +98,7 @@ impl Catalog {
         }
     }
 
-    /// Returns the known files of this resolution that end after `from`.
+    /// Returns the known usage files of this time resolution that end after `from`.
     pub(super) fn files_since(&self, resolution: Resolution, from: u64) -> impl Iterator<Item = KnownFile> {
         let range = key_of(resolution, resolution.file_at(from), 0)..=key_of(resolution, u64::MAX, u64::MAX);
         self.files.values.range(range).map(|(key, (version, _))| KnownFile {
@@ -162,8 +165,8 @@ impl Usage {
         }
     }
 
-    /// Fetches the catalog of each member that a new node meets. A node that replaces another has to learn of earlier files before the
-    /// members that know of them are replaced, too.
+    /// Fetches the list of known usage files from each member that a new node meets. A node that replaces another has to learn of earlier
+    /// files before the members that know of them are replaced, too.
     async fn meet_first_members(self: &Arc<Self>) {
         let (Some(peers), started) = (&self.environment.peers, self.started) else { return };
         // Each with when it was first seen and its generation, until it has answered.

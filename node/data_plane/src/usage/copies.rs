@@ -1,4 +1,4 @@
-//! Keeps the copies of files: offers them to the members that should have them, and fetches what others offer.
+//! Replicates usage files: offers them to the members that should have them, and fetches what others offer.
 
 use super::{
     AskFailure, Usage,
@@ -22,7 +22,7 @@ const WANTED_MAX: usize = 4_096;
 /// The most usage files that are fetched from other members at once.
 const FETCHED_MAX: usize = 4;
 
-/// The files to fetch, by the end of their time and their id: the member that has offered the newest version, and that version.
+/// The usage files to fetch, by the end of their time span and their id: the member that has offered the newest version, and that version.
 pub(super) type WantedFiles = BTreeMap<(u64, u64), (Arc<str>, u64)>;
 
 impl Usage {

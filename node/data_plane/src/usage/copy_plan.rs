@@ -14,14 +14,14 @@ use std::{
 /// The number of members that keep each usage file.
 pub(super) const COPIES: usize = 3;
 
-/// How often all files are offered again, in case a member has lost one.
+/// How often all usage files are offered again for replication, in case a member has lost one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UsageMember {
     pub(crate) name: Arc<str>,
     pub(crate) region: Arc<str>,
-    /// Identifies the member's run. A member that has restarted may have lost its files.
+    /// Identifies one start of the member's process. A member that has restarted may have lost its usage files.
     pub(crate) generation: u64,
     pub(crate) is_leaving: bool,
 }
@@ -33,26 +33,26 @@ pub(super) type HeldFile = (FileName, u64);
 pub(super) struct CopyPlan {
     /// The members that can keep usage files.
     members: Vec<UsageMember>,
-    /// Since when the members have been the same, and when all files were last offered.
+    /// Since when the cluster's members have been the same, and when all usage files were last offered to them for replication.
     since: Option<(Instant, Instant)>,
     /// The members whose release keeps no usage statistics, and so cannot keep copies: the generation of each, by name.
     unable: HashMap<Arc<str>, u64>,
-    /// By file id, the version that all members which should keep the file have.
+    /// For each usage file's id, the version that has reached all members that should keep a copy.
     settled: HashMap<u64, u64>,
 }
 
 /// One round of replicating usage files: which files are offered to which member, and what the members have replied.
 #[derive(Debug, Default)]
 pub(super) struct OfferRound {
-    /// The files to offer to each member, the newest first.
+    /// The usage files to offer to each member for replication, the newest first.
     pub(super) offers: BTreeMap<Arc<str>, Vec<OfferedFile>>,
     files: HashMap<u64, OfferState>,
 }
 
-/// How completely other members have copied the file with the fewest copies.
+/// How completely other members have copied the usage file with the fewest copies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum CopyState {
-    /// No other member can keep the file.
+    /// No other cluster member can keep a copy of the usage file.
     NoKeeper,
     Lacking,
     TooFew,
@@ -70,8 +70,8 @@ struct OfferState {
     may_be_removed: bool,
 }
 
-/// Returns the members that keep a file: the node that has counted, and others by rendezvous hashing, in different regions where possible.
-/// All files of one node and day have the same keepers, so that a node sends its counts to few members.
+/// Returns the members that keep a usage file: the node whose counts it holds, and others by rendezvous hashing, in different regions where
+/// possible. All files of one node and day have the same keepers, so that a node sends its counts to few members.
 pub(super) fn keepers<'m>(name: &FileName, members: &'m [UsageMember]) -> Vec<&'m UsageMember> {
     let day = (name.begins / DAY).to_le_bytes();
     let mut ranked: Vec<_> = members.iter().collect();
@@ -132,7 +132,7 @@ impl CopyPlan {
 }
 
 impl OfferRound {
-    /// Records which version of a file a member says that it has.
+    /// Records which version of a usage file a member says that it has.
     pub(super) fn hear(&mut self, id: u64, version: u64) {
         let Some(state) = self.files.get_mut(&id) else { return };
         state.lacking -= usize::from(version >= state.version && state.lacking > 0);

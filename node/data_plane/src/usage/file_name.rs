@@ -20,12 +20,12 @@ pub(crate) enum Resolution {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct FileName {
-    /// The file's random id, which is the same for all its copies.
+    /// The usage file's random id, which is the same for all its copies.
     pub(super) id: u64,
     pub(super) resolution: Resolution,
     /// The beginning of the day or hour that the usage file covers, in seconds since 1970.
     pub(super) begins: u64,
-    /// The node whose counts the file holds.
+    /// The node whose counts the usage file holds.
     pub(super) node: Arc<str>,
 }
 

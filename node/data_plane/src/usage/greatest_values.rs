@@ -9,22 +9,23 @@ use std::{
     sync::Arc,
 };
 
-/// The size of an encoded entry in bytes: a key and its number.
+/// The size of an encoded entry of the replicated map, in bytes: a 12-byte key and its 4-byte value.
 const ENTRY_SIZE: usize = 16;
 
-/// The most changed entries that one reply to another member has.
+/// The most changed entries of a replicated map, such as the last uses of API keys, that one reply to another member has.
 const ANSWERED_MAX: usize = 100_000;
 
-/// The most members for which this node remembers how far it has fetched their changes.
+/// The most members for which this node remembers how far it has fetched their changes to a replicated map, such as the last uses of API
+/// keys.
 const POSITIONS_MAX: usize = 1_024;
 
 pub(super) struct GreatestValues {
     path: Option<PathBuf>,
-    /// The number for each key, with the sequence number of the change that has set it.
+    /// The greatest known value for each key of the replicated map, with the sequence number of the change that has set it.
     pub(super) values: BTreeMap<[u8; 12], (u32, u64)>,
     position: ChangePosition,
     saved_change: u64,
-    /// How far the changes of other members were fetched.
+    /// For each other member, how far its changes to this replicated map have been fetched.
     fetched: HashMap<Arc<str>, ChangePosition>,
 }
 
@@ -33,7 +34,7 @@ impl GreatestValues {
         Self { path, values: BTreeMap::new(), position: ChangePosition::default(), saved_change: 0, fetched: HashMap::new() }
     }
 
-    /// Loads the saved values. A damaged file counts as empty, because other members have the same values.
+    /// Loads the replicated map from disk. A damaged file counts as empty, because other members have the same values.
     pub(super) fn load(&mut self, world: &dyn World) {
         self.position.run = world.random_u64();
         let stored = self.path.as_ref().and_then(|path| world.disk().read(path).ok()).unwrap_or_default();
@@ -62,7 +63,7 @@ impl GreatestValues {
         }
     }
 
-    /// Raises a key's number to at least `value`, and returns the resulting number.
+    /// Raises a key's value in the replicated map to at least `value`, and returns the resulting value.
     pub(super) fn add(&mut self, key: [u8; 12], value: u32) -> u32 {
         let known = self.values.get(&key).map_or(0, |(value, _)| *value);
         if value > known {

@@ -1,4 +1,4 @@
-//! Adds up rows by key, and keeps only the first so many keys.
+//! Adds up usage rows by key for one page of a usage report, and keeps only a limited number of the lowest keys.
 //!
 //! Files are sorted alike, so a key is mostly the one after the last, or a little further on. New keys that do not come last wait, and are
 //! sorted in together.
@@ -17,16 +17,16 @@ pub(super) struct GroupSums {
     table: u8,
     width: usize,
     bound: usize,
-    /// The sorted keys, one after the other.
+    /// The keys of the summed usage rows, sorted and concatenated.
     keys: Vec<u8>,
-    /// Where each key begins, and where the last one ends.
+    /// The offsets in `keys` at which each row key begins, and at which the last one ends.
     starts: Vec<u32>,
-    /// The sums, `width` of them for each key.
+    /// The summed usage counts, `width` of them for each row key.
     sums: Vec<u64>,
-    /// The index after that of the key that was added last. The search for the next key starts there.
+    /// The index after that of the usage row key that was added last. The search for the next key starts there.
     next: usize,
     waiting: Vec<u8>,
-    /// The greatest key that the page of sums still takes. `None` unless greater keys are left for a later page.
+    /// The greatest row key that this page of a usage report still takes. `None` unless greater keys are left for a later page.
     pub(super) ends_at: Option<Vec<u8>>,
 }
 
@@ -54,8 +54,8 @@ impl GroupSums {
         }
     }
 
-    /// Returns the index of a key's sums, appending the key if it comes last. `None` if the key is not taken, or if its row waits to be
-    /// sorted in.
+    /// Returns the index of a usage row key's sums, appending the key if it sorts last. `None` if the key is beyond this page of the
+    /// report, or if its row is buffered to be sorted in later.
     fn place(&mut self, key: &[u8], numbers: &[u8]) -> Option<usize> {
         if self.ends_at.as_deref().is_some_and(|end| key > end) {
             return None;
@@ -71,7 +71,7 @@ impl GroupSums {
         None
     }
 
-    /// Finds a key by a binary search that first looks just after the key that was added last.
+    /// Finds a usage row key by a binary search that first looks just after the key that was added last.
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.len());
         let mut guesses = [0, 2, 8, 64].into_iter().filter_map(|step| (self.next + step).checked_sub(1));
@@ -86,7 +86,7 @@ impl GroupSums {
         Err(low)
     }
 
-    /// Appends a key that is greater than all others, if there is room.
+    /// Appends a usage row key that is greater than all others, if this page of the report has room.
     fn push(&mut self, key: &[u8]) -> Option<usize> {
         if self.len() == self.bound {
             let last = self.key(self.bound - 1).to_vec();
@@ -99,7 +99,7 @@ impl GroupSums {
         Some(self.len() - 1)
     }
 
-    /// Ends the page of sums at this key, so that greater keys are not taken. An earlier end stays.
+    /// Ends the page of a usage report at this row key, so that greater keys are not taken. An earlier end stays.
     pub(super) fn end_at(&mut self, key: &[u8]) {
         if self.ends_at.as_deref().is_none_or(|end| key < end) {
             self.ends_at = Some(key.into());

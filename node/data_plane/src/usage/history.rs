@@ -36,9 +36,9 @@ pub struct Doubt {
 pub(crate) enum DoubtCause {
     /// Usage counts may be missing because the node has started from a backup that was made at this time.
     Restored(u64),
-    /// Usage counts may be missing because a member went away before it had passed its list of usage files to a node that was started
-    /// without any, at the first time. The second time is when the member's run had begun, by its own clock: a node of its name with a
-    /// later history has replaced it, and knows nothing.
+    /// Usage counts may be missing because a member went away before it had passed its list of usage files to a node that had started
+    /// without any. The first value is when that node started. The second is when the member had started, by its own clock: a node of the
+    /// same name whose usage history begins later is a replacement, and knows nothing of those files.
     Unheard(u64, u64),
     /// The node's clock and that of another member were far apart.
     Clock,
@@ -58,7 +58,8 @@ impl Doubt {
 }
 
 impl History {
-    /// Returns the history for a node that starts from a backup. Without its history, the backup has no usage at all.
+    /// Returns the usage history for a node that starts from a backup, with the time since the backup marked as a possible gap. A backup
+    /// without a history has no usage counts at all.
     pub fn restored(of_backup: Option<Self>, node: &str, made: u64, now: u64) -> Self {
         let from = of_backup.as_ref().map_or(0, |_| made);
         let mut history = of_backup.unwrap_or(Self { began: now, doubts: Vec::new() });
@@ -93,8 +94,9 @@ impl History {
         has_begun && !self.doubts.iter().filter(is_about_files).any(|own| own.overlaps(doubt.from, doubt.until))
     }
 
-    /// Merges another node's history; to be called once this node knows of all files that the other one knows of. Each node is given with
-    /// its name and the time by its clock: a new node whose clock is behind must not pass for an old one.
+    /// Merges another node's usage history (since when usage was counted, and its possible gaps); to be called once this node knows of all
+    /// usage files that the other one knows of. Each node is given with its name and the time by its clock: a new node whose clock is
+    /// behind must not pass for an old one.
     pub(super) fn merge(&mut self, (own_name, own_time): (&str, u64), (name, time): (&str, u64), other: &Self) {
         let now = own_time.min(time);
         let adopted: Vec<_> = other.doubts.iter().filter(|doubt| !self.settles(own_name, time - now, doubt)).cloned().collect();

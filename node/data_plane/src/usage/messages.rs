@@ -51,7 +51,7 @@ pub(super) struct OfferedFile {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct OfferReply {
-    /// The version that the member has of each file, 0 if none, or [`OfferReply::DECLINED`].
+    /// The version that the member has of each offered usage file, 0 if none, or [`OfferReply::DECLINED`].
     #[prost(uint64, repeated, tag = "1")]
     pub(super) versions: Vec<u64>,
 }
@@ -68,17 +68,18 @@ pub(super) struct Fetch {
     /// The version of the usage file that the asking member has already. Only what follows it is sent.
     #[prost(uint64, tag = "2")]
     pub(super) after: u64,
-    /// How many bytes the asking member has received of what follows that version.
+    /// How many bytes of the usage file the asking member has already received beyond the version that it has.
     #[prost(uint64, tag = "3")]
     pub(super) received: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Piece {
-    /// The name of the file. Empty if there is no such file.
+    /// The name of the requested usage file. Empty if there is no such file.
     #[prost(string, tag = "1")]
     pub(super) name: String,
-    /// The number of the file's base version. Pieces fit together only while this stays the same.
+    /// The number of the usage file's first (base) version, which compaction changes. Fetched chunks fit together only while it stays the
+    /// same.
     #[prost(uint64, tag = "2")]
     pub(super) base: u64,
     #[prost(bytes, tag = "3")]
@@ -96,7 +97,7 @@ pub(super) struct List {
     pub(super) from: u64,
     #[prost(uint64, tag = "3")]
     pub(super) until: u64,
-    /// Whether the reply may lack the latest counts. Otherwise the member first stores what it has counted until now.
+    /// Whether the reply may lack the latest usage counts. Otherwise the member first stores what it has counted until now.
     #[prost(bool, tag = "4")]
     pub(super) may_lag: bool,
 }
@@ -136,7 +137,7 @@ pub(super) struct ListedFile {
     pub(super) is_damaged: bool,
 }
 
-/// Asks a member for the sums of some usage files by group, in the order of the groups' keys.
+/// Asks a member to add up the rows of some usage files, grouped by dimensions such as client or route, in the order of the groups' keys.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Scan {
     #[prost(fixed64, repeated, tag = "1")]
@@ -145,17 +146,17 @@ pub(super) struct Scan {
     pub(super) table: u32,
     #[prost(string, optional, tag = "3")]
     pub(super) client: Option<String>,
-    /// The only route to count, with or without its version.
+    /// The only route whose usage is added up, named with or without its API version.
     #[prost(string, optional, tag = "4")]
     pub(super) route: Option<String>,
-    /// What the rows are grouped by: one bit for each `Dimension`.
+    /// What the usage rows are grouped by: one bit for each `Dimension`.
     #[prost(uint32, tag = "5")]
     pub(super) by: u32,
     #[prost(uint64, tag = "6")]
     pub(super) from: u64,
     #[prost(uint64, tag = "7")]
     pub(super) until: u64,
-    /// The key after which the page begins: only groups with a greater key are returned.
+    /// The cursor for a page of a usage report: only rows of sums with a greater key are returned.
     #[prost(bytes, tag = "8")]
     pub(super) after: Vec<u8>,
     #[prost(uint32, tag = "9")]
@@ -164,13 +165,13 @@ pub(super) struct Scan {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ScanReply {
-    /// The compressed rows with the sums of the groups.
+    /// The compressed rows of usage sums, one for each group, such as a client or a route.
     #[prost(bytes, tag = "1")]
     pub(super) rows: Vec<u8>,
     /// The key of the last group in this page of usage sums. `None` if no groups follow.
     #[prost(bytes, optional, tag = "2")]
     pub(super) ends_at: Option<Vec<u8>>,
-    /// Files that are gone or damaged. What could be read of them is in the sums.
+    /// The ids of usage files that are gone or damaged. What could be read of them is in the sums.
     #[prost(fixed64, repeated, tag = "3")]
     pub(super) unreadable: Vec<u64>,
 }
@@ -179,7 +180,7 @@ pub(super) struct ScanReply {
 /// them.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct ChangePosition {
-    /// Identifies the member's run. The numbering of changes starts again in each run.
+    /// Identifies one start of the member's process. The sequence numbers of its changes to a replicated map begin again with each start.
     #[prost(fixed64, tag = "1")]
     pub(super) run: u64,
     #[prost(uint64, tag = "2")]
@@ -188,7 +189,8 @@ pub(super) struct ChangePosition {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ChangedValues {
-    /// The changed entries, one after the other: each is a key of twelve bytes and its number in four bytes.
+    /// The changed entries of a replicated map, such as the last uses of API keys, one after the other: each is a key of twelve bytes and
+    /// its value in four bytes.
     #[prost(bytes, tag = "1")]
     pub(super) entries: Vec<u8>,
     #[prost(message, required, tag = "2")]

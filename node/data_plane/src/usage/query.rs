@@ -1,4 +1,4 @@
-//! What a report is asked for, and which files can answer it. All times are in seconds since 1970, and days are those of UTC.
+//! The query of a usage report, and which usage files can answer it. All times are in seconds since 1970, and days are those of UTC.
 
 use super::{
     file_name::{DAY, HOUR, Resolution},
@@ -8,7 +8,7 @@ use super::{
 use jiff::{Timestamp, ToSpan as _, civil::Date, tz::TimeZone};
 use std::ops::Range;
 
-/// The most rows of one page, and of a ranking.
+/// The most rows in one page of a usage report, and in a ranking of its top rows.
 const ROWS_MAX: usize = 10_000;
 const ROWS: usize = 500;
 
@@ -54,18 +54,18 @@ pub struct UsageQuery {
     pub(crate) route: Option<String>,
     pub(crate) by: Vec<Dimension>,
     pub(super) resolution: Resolution,
-    /// The time span of the report, in whole steps of the resolution.
+    /// The time span of the usage report, in whole minutes, hours or days, depending on its resolution.
     pub(crate) time: Range<u64>,
     /// Set if the query asks for usage before this time, which is no longer kept.
     pub(super) expired_before: Option<u64>,
     /// Whether `time` covers more than the span between the two dates or times that were asked for.
     pub(super) is_widened: bool,
-    /// The column by which the top rows are chosen, if the report is a ranking instead of a page.
+    /// The column by which the top rows are chosen, if the usage report is a ranking instead of a page.
     pub(crate) ranked_by: Option<Column>,
     pub(super) rows: usize,
-    /// The key of the last row of the page before.
+    /// The key of the last row on the previous page of the usage report.
     pub after: Vec<u8>,
-    /// Whether the report may do without what was counted in the last seconds.
+    /// Whether the usage report may omit what was counted in the last seconds.
     pub(super) may_lag: bool,
 }
 
@@ -133,12 +133,12 @@ impl UsageQuery {
         })
     }
 
-    /// Whether rows have latencies, which are counted by route alone.
+    /// Whether the usage report's rows have latencies, which are counted by route and not by client.
     pub(crate) fn has_latency(&self) -> bool {
         self.client.is_none() && !self.by.contains(&Dimension::Client)
     }
 
-    /// Returns the scan request for this query, with its list of files still empty.
+    /// Returns the request that asks a member to add up usage files for this query, with its list of files still empty.
     pub(super) fn scan(&self) -> Scan {
         Scan {
             files: Vec::new(),

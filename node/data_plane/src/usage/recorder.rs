@@ -1,4 +1,5 @@
-//! Turns what the workers have counted into the next version of this run's files, and bounds the rows that a file can get.
+//! Turns the workers' usage counts into the next version of the usage files that this process writes, and bounds the rows that a file can
+//! get.
 
 use super::{
     blocks::{self, FileVersion},
@@ -25,9 +26,9 @@ const ROOM: [(usize, usize); 3] = [(200_000, 8 << 20), (150_000, 8 << 20), (20_0
 
 pub(super) struct Recorder {
     node: Arc<str>,
-    /// The file that is being written for each resolution.
+    /// The usage file that is being written for each time resolution: day, hour and minute.
     open: [Option<OpenFile>; 3],
-    /// When the workers' counts were last taken, in seconds since 1970.
+    /// When the workers' usage counts were last collected, in seconds since 1970.
     pub(super) counted_until: Option<u64>,
     pub(super) counted_together: u64,
 }
@@ -38,7 +39,7 @@ struct OpenFile {
     /// The hashes of the row keys that the usage file has so far.
     keys: HashSet<u64>,
     hasher: RandomState,
-    /// How much of each limit in [`ROOM`] the file has used.
+    /// The rows and row key bytes that the usage file has used of each size limit in [`ROOM`].
     used: [(usize, usize); 3],
     /// The encoded rows that will be written as the next version of the usage file.
     rows: Vec<u8>,
@@ -46,7 +47,7 @@ struct OpenFile {
 
 struct ClientKey {
     key: Vec<u8>,
-    /// The index of the limit in [`ROOM`] that the key counts against. `None` for anonymous callers.
+    /// The index of the usage file's size limit in [`ROOM`] that this row key counts against. `None` for anonymous callers.
     room: Option<usize>,
 }
 
@@ -65,8 +66,8 @@ impl Recorder {
         Self { node, open: Default::default(), counted_until: None, counted_together: 0 }
     }
 
-    /// Writes counts as the next version of the open files. The counts belong to the time since the last call, which comes at the end of
-    /// each minute at the latest.
+    /// Writes counts as the next version of the open usage files. The counts belong to the time since the last call, which comes at the end
+    /// of each minute at the latest.
     pub(super) fn record(&mut self, counted: Counted<impl Iterator<Item = PairCounts>>, store: &mut UsageStore, random: impl Fn() -> u64) {
         let Counted { pairs, calls, now, is_last } = counted;
         let at = self.counted_until.replace(now).filter(|before| now.abs_diff(*before) <= MINUTE).unwrap_or(now);
@@ -142,7 +143,8 @@ impl Recorder {
 }
 
 impl OpenFile {
-    /// Adds a client's row to the file. Returns whether the client had no room, and was counted with the others.
+    /// Adds a client's row to the usage file. Returns whether there was no room for the client, so that it was counted in the shared
+    /// overflow row.
     fn add_client(&mut self, own: Option<&ClientKey>, route: &str, numbers: &[u64]) -> bool {
         let own = own.filter(|own| own.room.is_none_or(|kind| self.has_room(kind, &own.key)));
         match own {
@@ -159,7 +161,7 @@ impl OpenFile {
         rows::append(&mut self.rows, &key, &[calls.count, seconds(calls.last), rows::inverted(seconds(calls.first))]);
     }
 
-    /// Whether the file has the key or room for it. A new key takes that room.
+    /// Whether the usage file has this row key already, or has room for it. A new key takes that room.
     fn has_room(&mut self, kind: usize, key: &[u8]) -> bool {
         let hash = self.hasher.hash_one(key);
         let (rows, bytes) = &mut self.used[kind];
@@ -180,7 +182,8 @@ impl OpenFile {
     }
 }
 
-/// Returns the row key for a client and a route. `None` for the clients that a worker has counted together.
+/// Returns the usage row key for a client and a route. `None` for the clients that a worker has counted together because its table was
+/// full.
 fn client_key(client: &CountedClient, route: &str) -> Option<ClientKey> {
     let (name, room) = match client {
         CountedClient::Anonymous => ("", None),

@@ -1,4 +1,4 @@
-//! Makes a report for the whole cluster: asks all members which files they have, has each file read once, and adds up the sums.
+//! Makes a usage report for the whole cluster: asks all members which usage files they have, has each file read once, and adds up the sums.
 
 use super::{
     AskFailure, Usage, UsageState,
@@ -21,7 +21,7 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most members that are asked at once for a usage report.
 const ASKED_MAX: usize = 32;
 
-/// The most file ids in one scan request, so that it fits into a message between members.
+/// The most usage files that one request asks a member to add up, so that the request fits into a message between members.
 const FILES_IN_SCAN: usize = 1_000;
 
 /// The most callers that a report on the use of API versions lists.
@@ -32,7 +32,7 @@ pub struct UsageReport {
     pub(crate) rows: Vec<UsageRow>,
     /// The cursor for the next page of the usage report, to be passed as `after`. `None` on the last page.
     pub next: Option<Vec<u8>>,
-    /// For a ranking: the number of all rows, and their sums.
+    /// If the usage report lists only the top rows: the number of all rows, and their sums.
     pub(crate) total: Option<(u64, [u64; CLIENT_NUMBERS])>,
     pub(crate) missing: Vec<MissingUsage>,
     /// The members that did not answer, and why.
@@ -65,7 +65,7 @@ pub struct VersionReport {
 pub struct CallerCalls {
     pub api: String,
     pub version: String,
-    /// The caller's name. Empty for the row of all callers that had no room.
+    /// The name of an API version's caller. Empty for the overflow row, which sums up the callers that were too many to count separately.
     pub caller: String,
     pub calls: u64,
     pub first: u64,
@@ -244,7 +244,7 @@ impl Usage {
         sums
     }
 
-    /// Sends each question to its member, and calls `take` with the answers in the order of the questions.
+    /// Sends each question about usage to its cluster member, and calls `take` with the answers in the order of the questions.
     pub(super) async fn ask_each<T: prost::Message + Default>(
         self: &Arc<Self>,
         questions: Vec<(Arc<str>, Question)>,

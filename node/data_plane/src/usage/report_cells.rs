@@ -1,4 +1,4 @@
-//! A report as cells of a table, and as CSV.
+//! Formats a usage report as the cells of a table, and as CSV.
 
 use super::query::{Column, Dimension};
 use api::usage::{UsageCounts, UsageLatency, UsageTable, UsageTableRow};
@@ -32,7 +32,7 @@ impl TableColumn {
         }
     }
 
-    /// Returns the text of this column for a row. Names of shoal's own are in parentheses.
+    /// Returns the text of this column for a row of a usage report. Placeholder names that shoal makes up are in parentheses.
     pub fn cell(self, row: &UsageTableRow) -> String {
         if let Some(name) = self.name(row) {
             return name.to_string();

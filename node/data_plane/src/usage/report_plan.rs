@@ -1,4 +1,4 @@
-//! Decides from the members' lists which member reads which file for a report, and what the report lacks.
+//! Decides from the members' lists of usage files which member reads which file for a usage report, and what the report lacks.
 
 use super::{
     catalog::{CLOCKS_APART_MAX, KnownFile},
@@ -7,7 +7,7 @@ use super::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Counts that a report may lack. Times are in seconds since 1970.
+/// A reason why a usage report may lack counts. Times are in seconds since 1970.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum MissingUsage {
     /// Usage before the time `before` is missing, because it is older than the retention period.
@@ -51,12 +51,12 @@ pub(crate) enum MissingUsage {
 
 #[derive(Debug, Default)]
 pub(super) struct ReportPlan {
-    /// The files of the report, by the member that reads them.
+    /// The usage files that the report needs, by the member that reads them.
     pub(super) files: BTreeMap<Arc<str>, Vec<ListedFile>>,
     pub(super) missing: Vec<MissingUsage>,
 }
 
-/// Returns the gaps in a report: known files that the members' lists lack, and reasons to doubt the members' times.
+/// Returns the gaps in a usage report: known usage files that the members' lists lack, and reasons to doubt the members' times.
 pub(super) fn doubts(asked: &List, lists: &[(Arc<str>, ListReply)], known: &[KnownFile], now: u64) -> Vec<MissingUsage> {
     let mut missing = Vec::new();
     let mut held = BTreeMap::<u64, u64>::new();
@@ -83,7 +83,8 @@ pub(super) fn doubts(asked: &List, lists: &[(Arc<str>, ListReply)], known: &[Kno
     missing
 }
 
-/// Decides which member reads each file of a report: one with the newest intact copy, and among those the one with the fewest to read.
+/// Decides which member reads each file of a usage report: one with the newest intact copy, and among those the one with the fewest to
+/// read.
 pub(super) fn plan(asked: &List, lists: Vec<(Arc<str>, ListReply)>) -> ReportPlan {
     let mut plan = ReportPlan::default();
     let mut copies = BTreeMap::<u64, Vec<(Arc<str>, ListedFile)>>::new();

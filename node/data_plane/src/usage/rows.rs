@@ -7,10 +7,10 @@ use crate::{telemetry::usage_counts::LATENCY_BUCKETS, world::yielding};
 use prost::encoding::encode_varint;
 use std::borrow::Cow;
 
-/// The table of rows by client and route. The numbers are requests, refused ones, errors, bytes in, bytes out and cost.
+/// The key prefix of the usage rows by client and route. Their columns are requests, refused ones, errors, bytes in, bytes out and cost.
 pub(super) const CLIENTS: u8 = b'c';
-/// The table of rows by route, and by the minute of the hour in a file of minutes. After the numbers of `CLIENTS` come the sum of latencies
-/// in microseconds, and their buckets.
+/// The key prefix of the usage rows by route, and also by minute in a file with counts for each minute. After the columns of `CLIENTS` come
+/// the sum of latencies in microseconds, and their histogram buckets.
 pub(super) const ROUTES: u8 = b'r';
 /// The table of rows by API, version and caller. The numbers are the calls, the last one in seconds since 1970, and the first one as
 /// [`inverted`] seconds.
@@ -19,7 +19,8 @@ pub(super) const VERSIONS: u8 = b'v';
 pub(super) const CLIENT_NUMBERS: usize = 6;
 pub(super) const ROUTE_NUMBERS: usize = CLIENT_NUMBERS + 1 + LATENCY_BUCKETS;
 
-/// The name that stands for all clients that had no room. Callers without a client have an empty name.
+/// The client name of the overflow row in usage files, for all clients that were too many to count separately. Callers without a client
+/// have an empty name.
 pub(super) const OTHERS: &str = "\u{1}";
 
 /// The longest stored name, in bytes. Longer names are truncated.
@@ -64,7 +65,7 @@ pub(super) fn key(table: u8, texts: &[&str]) -> Vec<u8> {
     key
 }
 
-/// Splits a key without its table byte into its first string and the rest.
+/// Splits a usage row's key, without the leading byte that names its table, into its first string and the rest.
 pub(super) fn split(texts: &[u8]) -> (&[u8], &[u8]) {
     memchr::memchr(0, texts).map_or((texts, &[]), |at| (&texts[..at], &texts[at + 1..]))
 }
@@ -92,7 +93,7 @@ pub(super) fn append_encoded(out: &mut Vec<u8>, key: &[u8], numbers: &[u8]) {
     out.extend_from_slice(numbers);
 }
 
-/// Iterates over encoded rows, and yields each key with its encoded numbers.
+/// Iterates over encoded usage rows, and yields each key with its encoded numbers.
 pub(super) fn each(mut rows: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     std::iter::from_fn(move || take_row(&mut rows))
 }

@@ -1,4 +1,4 @@
-//! Adds up the rows of some files by group, one page of groups at a time.
+//! Adds up the rows of some usage files by group, as SQL's `GROUP BY` does, one page of a usage report at a time.
 //!
 //! A group's key is client, route, version and time, separated by zero bytes. A part is empty unless the report is grouped by it. A page
 //! has the first groups after a given key. So the pages of all members can be added up, and memory does not grow with the number of
@@ -36,7 +36,7 @@ pub(super) fn scan(store: &mut UsageStore, scan: &Scan) -> ScanReply {
     ScanReply { rows: blocks::pack(&page), ends_at: full_at.or(sums.ends_at), ..reply }
 }
 
-/// Adds the rows of one file to `sums`. Returns whether the file is intact, or `None` if it is not there.
+/// Adds the rows of one usage file to `sums`. Returns whether the file is intact, or `None` if it is not there.
 fn scan_file(store: &UsageStore, id: u64, scan: &Scan, sums: &mut GroupSums, unpacker: &mut Unpacker) -> Option<bool> {
     let file = store.files.get(&id)?;
     let content = store.content(file).ok()?;
@@ -64,7 +64,7 @@ fn scan_file(store: &UsageStore, id: u64, scan: &Scan, sums: &mut GroupSums, unp
     Some(is_intact && end == content.length() && !file.is_damaged)
 }
 
-/// Whether the keys of a scan's groups begin like those of the stored usage rows, so that both sort alike.
+/// Whether the keys by which a usage report is grouped begin like those of the stored usage rows, so that both sort alike.
 fn is_in_order(scan: &Scan) -> bool {
     scan.table as u8 == VERSIONS || Dimension::Client.is_in(scan.by)
 }
@@ -74,7 +74,7 @@ fn first_text(key: &[u8]) -> Option<(u8, &[u8])> {
     key.split_first().map(|(table, texts)| (*table, rows::split(texts).0))
 }
 
-/// Whether a block may have rows for the requested page. Other blocks are not decompressed.
+/// Whether a block of a usage file may have rows for the requested page of a report. Other blocks are not decompressed.
 fn may_have_groups(head: &BlockHead, scan: &Scan, ends_at: Option<&[u8]>) -> bool {
     let table = scan.table as u8;
     let (first, last) = match &scan.client {
@@ -87,7 +87,7 @@ fn may_have_groups(head: &BlockHead, scan: &Scan, ends_at: Option<&[u8]>) -> boo
     !is_before && !is_after
 }
 
-/// Writes the key of a row's group into `group`. `None` if the scan does not ask for the row.
+/// Writes the key under which a report sums up this usage row into `group`. `None` if the filters of `scan` exclude the row.
 #[inline]
 fn write_group(group: &mut Vec<u8>, texts: &[u8], scan: &Scan, (file, time_of_file): (&FileName, &[u8])) -> Option<()> {
     let (client, whole_route, minute) = match (scan.table as u8, rows::split(texts)) {

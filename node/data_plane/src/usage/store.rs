@@ -26,8 +26,9 @@ pub(super) const FILE_SIZE_MAX: usize = 64 << 20;
 
 const PIECE_SIZE: u64 = 1 << 20;
 
-/// A file is compacted once it has this many versions after its base, or once they take more than the base and [`COMPACTED_SIZE_MIN`].
+/// A usage file is compacted once this many versions have been appended to its first (base) version.
 const VERSIONS_MAX: usize = 240;
+/// A usage file is also compacted once its appended versions take more bytes than both its base version and this.
 const COMPACTED_SIZE_MIN: u64 = 256 << 10;
 
 /// The number of maintenance rounds that pass before the usage files of another expired day are removed: an hour of the node's own running.
@@ -45,14 +46,14 @@ pub(super) struct UsageStore {
     pub(super) files: BTreeMap<u64, StoredFile>,
     /// For each resolution, the time before which usage files were removed, for their age or for lack of room.
     pub(super) dropped_before: [u64; 3],
-    /// Calls of [`Self::maintain`] since the start, or since a day was removed for its age.
+    /// Calls of [`Self::maintain`] since the start, or since the usage files of an expired day were last removed.
     rounds: u64,
     pub(super) trouble: Option<String>,
 }
 
 pub(super) struct StoredFile {
     pub(super) name: FileName,
-    /// The file's newest version. Its number is 0 if nothing of the file can be read.
+    /// The usage file's newest version. Its number is 0 if nothing of the file can be read.
     pub(super) version: FileVersion,
     /// The offsets in the usage file at which its base version and each later version end.
     ends: Vec<u64>,
@@ -93,7 +94,7 @@ impl UsageStore {
         Self { disk, folder, is_opened: false, unopened: None, files: BTreeMap::new(), dropped_before: [0; 3], rounds: 0, trouble: None }
     }
 
-    /// Finds the files of earlier runs. Returns `false` if it has done so before, or cannot yet.
+    /// Finds the usage files from before the node's start. Returns `false` if it has done so before, or cannot yet.
     pub(super) fn open(&mut self) -> bool {
         if self.is_opened {
             return false;
@@ -117,7 +118,7 @@ impl UsageStore {
         self.is_opened
     }
 
-    /// Finds the versions of a file on the disk. A version that a crash has cut short is left out.
+    /// Finds the versions of a usage file on the disk. A version that a crash has cut short is left out.
     fn open_file(&mut self, path: &Path, name: FileName) {
         let mut stored = StoredFile::new(name);
         let content = self.disk.open(path).and_then(|file| file.length().map(|length| FileContent::Disk(file, length)));
@@ -148,8 +149,8 @@ impl UsageStore {
         Ok(self.folder.as_ref().ok_or(io::ErrorKind::Unsupported)?.join(name.to_string()))
     }
 
-    /// Adds whole versions to a file, or replaces it if they begin with a base. Returns `false`, and changes nothing, if they are damaged or
-    /// do not follow what the file has.
+    /// Appends whole versions to a usage file, or replaces it if they begin with a base version, which includes all earlier counts. Returns
+    /// `false`, and changes nothing, if they are damaged or do not follow what the file has.
     pub(super) fn add(&mut self, name: &FileName, bytes: Vec<u8>) -> bool {
         let Some(versions) = whole_versions(&bytes) else { return false };
         let first = versions[0].0;
@@ -227,7 +228,8 @@ impl UsageStore {
         }
     }
 
-    /// Removes files that are too old or have no room, compacts files, and writes those that could not be written before.
+    /// Removes usage files that are too old or exceed the storage limits, compacts files, and writes those that could not be written
+    /// before.
     pub(super) fn maintain(&mut self, size: u64, now: u64) {
         let dropped_before = self.dropped_before;
         self.expire(now);
@@ -259,7 +261,8 @@ impl UsageStore {
         self.files.values().filter(|file| is_meant(file)).map(|file| file.name.id).collect()
     }
 
-    /// Removes expired files. Days are removed one at a time, and none in the first hour, so that a clock that jumps ahead deletes little.
+    /// Removes expired usage files. Daily files are removed one day at a time, and none in the node's first hour, so that a clock that
+    /// jumps ahead deletes little.
     fn expire(&mut self, now: u64) {
         let expired = self.ids(|file| !file.is_open && file.name.begins < file.name.resolution.kept_since(now));
         let day_of =
@@ -273,7 +276,7 @@ impl UsageStore {
         }
     }
 
-    /// Merges all versions of a file into one base version.
+    /// Compacts a usage file: merges all its incremental versions into one base version.
     fn compact(&mut self, id: u64) {
         let Some(file) = self.files.get(&id) else { return };
         let name = file.name.clone();
@@ -301,7 +304,8 @@ impl UsageStore {
         self.files.entry(id).and_modify(|file| file.is_damaged = true);
     }
 
-    /// Removes the oldest files until the store fits `size`. Hours and minutes may take only half of it, because bills are made from days.
+    /// Removes the oldest usage files until the store fits `size`. Counts by hour and minute may take only half of it, because bills are
+    /// made from daily counts.
     fn make_room(&mut self, size: u64) {
         let size = if self.folder.is_some() { size } else { size.min(MEMORY_MAX) };
         self.drop_oldest(size / 2, FILES_MAX / 2, |file| file.name.resolution != Resolution::Day);

@@ -22,7 +22,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// How often counts are stored. It divides a minute, and the times are multiples of it.
+/// How often usage counts are stored. The interval divides a minute, and they are stored at clock times that are multiples of it.
 const RECORD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often the times at which API keys were last used are fetched from a member.
@@ -33,8 +33,9 @@ const KEY_USE_INTERVAL: Duration = Duration::from_secs(10);
 const SAVE_ROUNDS: u64 = 6;
 const FEW_KEYS: usize = 10_000;
 
-/// How long a node that leaves waits for its disk, and for other members to take its files.
+/// How long a leaving node waits for its disk to store the last usage counts, and for a member to answer its notice of leaving.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a leaving node waits for other members to take its usage files.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -64,7 +65,7 @@ impl Usage {
         timeout(STORE_TIMEOUT, stored).await.is_ok()
     }
 
-    /// Stores the last counts, and waits until the members that stay have all files.
+    /// Stores the last usage counts at shutdown, and waits until the remaining members have all usage files.
     pub async fn finish(self: &Arc<Self>) {
         if !self.store_last().await || self.environment.peers.is_none() {
             return;
@@ -94,7 +95,7 @@ impl Usage {
         }
     }
 
-    /// Moves what the workers have counted into the files. Blocks.
+    /// Moves the workers' usage counts into the usage files. This call blocks.
     pub(super) fn record(&self, state: &mut UsageState, is_last: bool) {
         let telemetry = &self.environment.telemetry;
         let world = &self.environment.world;
@@ -111,7 +112,7 @@ impl Usage {
         }
     }
 
-    /// Saves the catalog and the last uses of keys, as far as they have changed. Blocks.
+    /// Saves the list of known usage files and the last uses of API keys, as far as they have changed. Blocks.
     fn save_lists(&self, state: &mut UsageState, is_whole: bool) {
         let world = &*self.environment.world;
         let keys = &self.environment.keys;

@@ -44,7 +44,8 @@ impl AddressGuard {
         self.check(|allowances, document| allowances.check_host(document, host, port))
     }
 
-    /// Checks that a connection to a Unix socket is allowed. The path may have become a link since the document was checked.
+    /// Checks that a connection to a Unix socket is allowed. The path may have become a symbolic link since the configuration document was
+    /// checked.
     pub(crate) fn check_socket(&self, path: &Path, disk: &dyn Disk) -> io::Result<()> {
         self.check(|allowances, document| allowances.check_path(document, path, &|path| disk.real_path(path)))
     }
@@ -72,11 +73,11 @@ impl AddressGuard {
     }
 }
 
-/// A document name that only a pattern for all documents matches.
+/// A placeholder name of a configuration document, which matches only the address allowances that apply to all documents.
 const ANY_DOCUMENT: &str = "";
 
-/// Returns the document that defines a part, or `None` if the node's own file does. A part that has been removed gets what all documents
-/// may.
+/// Returns the configuration document that defines a part such as a service or a queue, or `None` if the node's own file does. A part that
+/// has been removed may connect only where all documents may.
 fn document_of<'a>(part: &ConnectingPart, gateway: &'a GatewayConfig) -> Option<&'a str> {
     let has_documents = gateway.config.source == ConfigOrigin::Cluster;
     let place = match part {

@@ -15,7 +15,7 @@ pub struct InheritedSockets {
     unusable: Vec<usize>,
 }
 
-/// A socket that no part of the configuration can use.
+/// A socket inherited from the service manager that no part of the configuration can use.
 #[derive(PartialEq, Eq, Debug)]
 pub struct UnfitSocket {
     pub message: String,

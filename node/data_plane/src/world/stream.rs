@@ -56,7 +56,7 @@ pub(super) struct RealStream<S> {
     /// Whether the next read moves the socket to its worker. Other reads do not: a pool reads to learn what the last runtime has seen, and
     /// a new one has seen nothing yet.
     moves_at_read: bool,
-    /// The bytes written since the last read.
+    /// The number of bytes written to the socket since the last read from it.
     unanswered: usize,
     /// Whether the limit for unacknowledged data holds now. `None` for an accepted socket, which never has it.
     is_limited: Option<bool>,

@@ -1,4 +1,5 @@
-//! What all changes of records share: preconditions, the reply, and waiting for other members.
+//! What all admin API changes of replicated records, such as clients and API keys, share: preconditions, the reply, and waiting for other
+//! members.
 //!
 //! A change is answered once it is on this node's disk. With `?wait=cluster` or `?wait=region` it is answered once the other members hold
 //! it too, or after a timeout with the names of those that do not.
@@ -32,7 +33,7 @@ const IDEMPOTENCY_KEY_MAX: usize = 255;
 
 /// The reply to a change of a client, a user, a key or a token.
 pub(in crate::admin) trait ChangedRecord: Serialize + Send + 'static {
-    /// Where the admin API has the record.
+    /// Returns the admin API path of the changed client, user, API key or token.
     fn path(&self) -> String;
 
     fn plan(&self) -> Option<&str>;
@@ -41,7 +42,8 @@ pub(in crate::admin) trait ChangedRecord: Serialize + Send + 'static {
 }
 
 impl AdminRequest<'_> {
-    /// Makes a change of records and builds the response. Handles `Idempotency-Key`, `If-Match` and `?wait=`.
+    /// Changes replicated records, such as clients or API keys, and builds the response. Handles `Idempotency-Key`, `If-Match` and
+    /// `?wait=`.
     pub(in crate::admin) fn apply_change<T: ChangedRecord>(
         &self,
         status: StatusCode,
@@ -90,8 +92,8 @@ impl AdminRequest<'_> {
     }
 }
 
-/// Builds the reply to a change that is already on this node's disk. With `wait`, it is sent once the other members have stored all
-/// `records`, or with 202 after the timeout. `reply` gets the members that have, if they were waited for.
+/// Builds the reply to a change of replicated records that is already on this node's disk. With `wait`, it is sent once the other members
+/// have stored all `records`, or with 202 after the timeout. `reply` gets the members that have, if they were waited for.
 pub(in crate::admin) fn reply_when_held<T: 'static>(
     wait: Option<ReplicationWait>,
     records: &[Record],

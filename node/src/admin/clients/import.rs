@@ -1,4 +1,4 @@
-//! Pages for keys that another gateway has made: `shoal keys import` sends them in batches.
+//! Admin API handlers that import API keys that another gateway has made: `shoal keys import` sends them in batches.
 
 use super::reply_when_held;
 use crate::admin::{AdminRequest, AdminResult, Reply};

@@ -1,4 +1,4 @@
-//! The page with the limits that count one client.
+//! The admin API handler that lists the limits that count one client's requests.
 
 use crate::{
     admin::{AdminError, AdminRequest, AdminResult, Reply, limits::allowance},

@@ -1,4 +1,4 @@
-//! Pages for users.
+//! Admin API handlers for users, which are clients with a password.
 
 use super::{has_text, invalid, listed, page_items};
 use crate::admin::{AdminError, AdminRequest, AdminResult};

@@ -41,7 +41,7 @@ impl Entries {
 }
 
 impl SessionStore {
-    /// Remembers a code that begins one session.
+    /// Remembers a one-time code that begins a web console session.
     pub(super) fn add_code(&mut self, code: String, authorization: HeaderValue, lifetime: Duration, now: Instant) {
         self.codes.insert(code, authorization, now + lifetime, now);
     }

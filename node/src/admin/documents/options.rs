@@ -1,4 +1,4 @@
-//! Reads the query of a request that changes a document.
+//! Reads the query parameters of an admin request that changes a configuration document.
 
 use crate::{
     admin::{
@@ -11,7 +11,7 @@ use config::percent::decode_form;
 
 pub(super) const ALL: &[&str] = &["message", "dry_run", "impact", "now", "allow_open", "accept_refusals", "skip"];
 
-/// The most characters in the message of a change. Every node keeps the message, and shows it on one line.
+/// The most characters in the message that describes a configuration change. Every node keeps the message, and shows it on one line.
 const MESSAGE_MAX: usize = 200;
 
 pub(super) fn read(query: AdminQuery<'_>, known: &[&str]) -> Result<ChangeRequest, AdminError> {
@@ -37,7 +37,8 @@ pub(super) fn read(query: AdminQuery<'_>, known: &[&str]) -> Result<ChangeReques
     Ok(request)
 }
 
-/// Shortens the message of a change to one line. Commit messages, which pipelines pass on, may have several lines and any length.
+/// Shortens the message that describes a configuration change to one line. Commit messages, which pipelines pass on, may have several lines
+/// and any length.
 fn one_line(text: &str) -> String {
     let words = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
     let mut line = words.collect::<Vec<_>>().join(" ");

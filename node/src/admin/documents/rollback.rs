@@ -1,4 +1,5 @@
-//! Decides which documents a rollback changes, and to which contents. A change of several documents is undone or brought back whole.
+//! Decides which configuration documents a rollback changes, and to which contents. A change of several documents is undone or brought back
+//! whole.
 
 use super::{no_document, no_revision, read_object};
 use crate::{
@@ -35,7 +36,8 @@ impl AdminRequest<'_> {
         Ok(self.pending(ChangeRequest { named: Some(name.into()), message, without_trial: true, is_rollback: true, ..request }))
     }
 
-    /// Plans a rollback to the revision `target`. If that lost a conflict, the other documents of its change are restored too.
+    /// Plans the rollback of a configuration document to the revision `target`. If that revision lost to a conflicting change, the other
+    /// documents that were changed with it are restored too.
     fn plan_return(&self, target: &Head) -> Result<Plan, AdminError> {
         let name = &target.revision.document;
         let is_conflict = self.documents()?.current().merged.conflicts_of(name).iter().any(|conflict| conflict.change.id == target.id);

@@ -73,7 +73,8 @@ pub struct RequestReport {
     /// Why a body or a parameter was refused, or would be outside shadow mode.
     pub(crate) body_problem: Option<Box<str>>,
     pub(crate) rules: Option<Box<RuleNotes>>,
-    /// Whether the head could not be read. The access log has separate lines for such requests, and only those with a hint are kept.
+    /// Whether the request head could not be read. The access log has separate lines for such requests, and only those with a
+    /// troubleshooting hint are kept among the recent requests.
     pub(crate) is_unread_request: bool,
     /// The status of the response. `None` until its head is ready.
     pub(super) status: Option<StatusCode>,

@@ -16,7 +16,7 @@ use crate::{
 };
 use http::{HeaderMap, HeaderValue, header, uri::PathAndQuery};
 
-/// An initial size for two spans.
+/// The initial size of the buffer for a request's encoded trace spans, in bytes: enough for two spans.
 const SPANS_SIZE: usize = 1536;
 
 /// The tracing state of a request. Every request has it while traces are on, and most get no span, so it holds only what would be gone when

@@ -24,8 +24,9 @@ use http_body_util::BodyExt as _;
 use std::{num::NonZeroU64, sync::Arc, time::Duration};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// How much of an answer is read so that its connection can be used again, and for how long.
+/// How many bytes of the response to a queue delivery are read, so that its connection can be reused.
 const ANSWER_MAX: usize = 64 << 10;
+/// How long the body of the response to a queue delivery is read.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How much of the response body a dead letter keeps.
@@ -44,9 +45,9 @@ pub(super) struct Delivery {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Answer {
     Done,
-    /// Another attempt may succeed.
+    /// The delivery of the queued message has failed, but another attempt may succeed.
     Failed,
-    /// The service takes no message now.
+    /// The service takes no queued message now, so delivery is postponed. The value is its `Retry-After`, if any.
     Busy(Option<Duration>),
     /// The service will never accept this message.
     Refused,

@@ -203,7 +203,8 @@ impl Deliverer {
     }
 }
 
-/// Takes one of the `at_once` slots and a token of `rate`. The error says when to ask again.
+/// Admits one delivery from a queue: takes a slot of its concurrency limit (`at_once`) and a token of its rate limit (`rate`). The error
+/// says when to ask again.
 fn admit(live: &LiveQueue, environment: &RequestEnvironment, now: Instant) -> Result<Place, Duration> {
     fn check(limit: &LiveLimit) -> LimitCheck<'_> {
         let mut key = limit.policy.key_hasher();

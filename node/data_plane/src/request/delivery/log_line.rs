@@ -18,7 +18,7 @@ use std::{net::Ipv4Addr, time::Duration};
 
 /// How an attempt has ended.
 pub(super) struct EndedAttempt {
-    /// The status of the service's response, or the one that a caller would have got.
+    /// The status of the service's response to the queued message, or else that of the error that shoal would have sent a caller.
     pub(super) status: StatusCode,
     pub(super) error_code: Option<&'static str>,
     pub(super) bytes_out: u64,

@@ -64,7 +64,7 @@ impl RequestEnvironment {
         Ok(())
     }
 
-    /// Moves what is left in Redis under the name of `from`.
+    /// Moves the messages that are left in Redis under the name of the queue `from` to the queue `to`.
     pub async fn move_stream(&self, from: &Queue, to: &str, count: &JobCount) -> Result<(), String> {
         let to = self.target(to)?;
         let stream = RedisQueue { store: &self.redis_queues, queue: from, world: &*self.world };

@@ -18,8 +18,8 @@ pub(super) struct MessageKey {
     pub(super) former: FormerKey,
 }
 
-/// Computes the key by which a repeated request is recognised. `body` is that of the caller, before any edit. `None` without a key, and for
-/// the `Idempotency-Key` of a caller that is not known, which could otherwise suppress the messages of others.
+/// Computes the deduplication key of a request that is to be queued. `body` is that of the caller, before any edit. `None` without an
+/// idempotency key, and for the `Idempotency-Key` of a caller that is not known, which could otherwise suppress the messages of others.
 pub(super) fn of(
     (forward, body): (&PreparedForward<'_>, &[u8]),
     enqueue: &Enqueue,

@@ -28,8 +28,8 @@ fn node_hash(name: &str) -> String {
     format!("{:08x}", stable_hash(&[name.as_bytes()]) as u32)
 }
 
-/// Hashes a ticket and its caller into the key of a request's state. The key stays the same when the caller gets a new token, even with
-/// other scopes.
+/// Hashes a caller and a ticket (the id in the status URL of a queued request) into the key of that request's delivery state. The key stays
+/// the same when the caller gets a new access token, even with other scopes.
 fn key_of(ticket: &str, admitted: &AdmittedRequest<'_>, context: &RequestContext) -> u128 {
     let mut caller = KeyWriter::without_secret();
     cache::write_caller(admitted, &context.accepted_callers, &CacheSharing::Client, &mut caller);
@@ -89,7 +89,7 @@ async fn find_state(order: QueueOrder, taker: &str, is_in_broker: bool, context:
     merge(&pages).ok_or(if is_taker_away { QueueRefusal::StateUnavailable } else { QueueRefusal::UnknownTicket })
 }
 
-/// Merges the request states that nodes have reported. Returns `None` if none of them has the ticket.
+/// Merges the delivery states that nodes have reported for a queued request. `None` if no node knows the ticket in its status URL.
 fn merge(pages: &[Value]) -> Option<RequestState> {
     let outcomes = pages.iter().filter_map(|page| serde_json::from_value(page["outcome"].clone()).ok());
     pages.iter().any(|page| page["has_ticket"] == true).then(|| outcomes.max().unwrap_or(RequestState::Waiting))

@@ -37,7 +37,8 @@ pub(super) struct Attempt<'a> {
     started: Instant,
     deadlines: &'a AttemptDeadlines<'a>,
     connection: AttemptConnection,
-    /// The connection to this endpoint that the caller has signed in, until it is used.
+    /// The connection to this endpoint that the caller has authenticated and that no other caller may share. `None` once the attempt uses
+    /// it.
     private: Option<Box<UpstreamH1>>,
     expected: ExpectedAnswer,
     /// The HTTP status that the response counts as, if it is a gRPC failure.

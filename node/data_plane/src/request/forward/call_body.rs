@@ -51,7 +51,8 @@ pub(crate) struct CallBody {
 }
 
 enum CallStage {
-    /// Only the response head of the gRPC call has come. The timer for a quiet stream is made when the body first has to be waited for.
+    /// Only the response head of the gRPC call has come. The timer after which a silent stream counts as working is made when the body
+    /// first has to be waited for.
     Head(Option<Pin<Box<Sleep>>>),
     Running,
     Ended,
@@ -88,7 +89,8 @@ impl CallBody {
         Some(self.status.get()?.failure()?.http_status())
     }
 
-    /// Waits until the call runs or has ended, so that one which fails without a message can still be sent to another endpoint.
+    /// Waits until the gRPC call counts as running or has ended, so that one which fails without a message can still be sent to another
+    /// endpoint.
     pub(super) fn poll_begun(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if matches!(self.stage, CallStage::Head(_))
             && let Poll::Ready(frame) = self.poll_frame(cx)

@@ -22,7 +22,7 @@ pub(super) enum CallEvent {
     /// A trailers-only response: the head itself has the gRPC status, and nothing follows it.
     StatusInHead(GrpcStatus),
     StatusInTrailers(GrpcStatus),
-    /// A message has come, or the endpoint keeps the call open without one.
+    /// A gRPC response message has come, or the endpoint keeps the call open without one.
     Running,
     /// The stream was reset, or has ended without a status.
     Broken,

@@ -37,7 +37,8 @@ pub(super) struct AttemptDeadlines<'a> {
 /// Fires when a response is late.
 enum ResponseTimer<'a> {
     Connection(&'a ConnectionTimer),
-    /// A timer for this request alone. The sleep is made when the timer is first polled.
+    /// A response timeout timer for this request alone, rather than that of its connection. The sleep is made when the timer is first
+    /// polled.
     Own {
         due: Instant,
         sleep: Option<Pin<Box<Sleep>>>,

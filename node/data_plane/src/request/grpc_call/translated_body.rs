@@ -41,7 +41,7 @@ impl CallUpload {
 pub(crate) struct TranslatedBody {
     answers: Answers,
     upload: CallUpload,
-    /// What was translated before the head of the response was complete.
+    /// The gRPC messages that were translated for the caller before the response head was complete.
     first: Bytes,
     /// The error that ends the body, once the caller has been told of it.
     failed: Option<ResponseError>,
@@ -112,8 +112,8 @@ impl TranslatedBody {
         self.failed.take()
     }
 
-    /// Returns the frame that tells the caller why the response breaks off. It is returned once; then the error is returned. Where shoal
-    /// itself has ended the call, what is told is the regular end of the response, because callers ignore it otherwise.
+    /// Returns the frame that tells the caller why the translated gRPC response breaks off. It is returned once; then the error is
+    /// returned. If shoal itself has ended the call, the response ends normally with that frame, because callers ignore it otherwise.
     pub(crate) fn break_off(&mut self, error: ResponseError) -> Result<Frame<Bytes>, ResponseError> {
         let why = match &error {
             ResponseError::Broken(_) => "the answer broke off",

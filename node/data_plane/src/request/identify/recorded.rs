@@ -1,4 +1,5 @@
-//! Records what providers say about the credentials of a sampled request, and gives the same answers when it is admitted again.
+//! Records what authentication providers say about the credentials of a sampled request, and gives the same answers when the request is
+//! replayed to assess a configuration change.
 
 use super::{
     Attempt, WaitReason,
@@ -19,8 +20,8 @@ use config::{AuthProvider, Route};
 use http::request::Parts;
 use std::sync::Arc;
 
-/// Asks every provider of callers from memory, also those that the route does not use: a draft configuration may use them. No answer is
-/// counted, and no key is noted as used.
+/// Asks every authentication provider for callers what it can say without waiting, also those that the route does not use: a proposed
+/// configuration may use them. No answer is counted, and no API key is noted as used.
 pub(in crate::request) fn answers_of_all_providers(
     parts: &Parts,
     checked: &CheckedRequest<'_>,
@@ -76,8 +77,8 @@ fn recorded_refusal(why: IdentityRefusal) -> ProviderAnswer {
     }
 }
 
-/// Gives a provider's recorded answer again. An unknown answer leaves the provider waiting, so that the hooks learn whether the outcome
-/// depends on it.
+/// Replays an authentication provider's recorded answer for a sampled request. An unknown answer leaves the provider waiting, so that the
+/// hooks learn whether the outcome depends on it.
 pub(super) fn replay(answer: ProviderAnswer, provider: &LiveProvider, route: Option<&Route>, hooks: &mut impl AdmitHooks) -> Attempt {
     let unproven = |why| Err(IdentityRefusal::Unproven(why));
     let needed = || provider.provider.login().zip(route).into_iter().flat_map(|(login, route)| login.claims_for(route));

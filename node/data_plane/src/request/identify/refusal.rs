@@ -25,7 +25,7 @@ pub(super) enum IdentityRefusal {
     /// The credential cannot be checked at the moment: this node has had no contact with a region for too long to know which keys are revoked,
     /// or the issuer's keys have not arrived.
     Stale,
-    /// The response of an external service.
+    /// An external authorisation service has refused the caller with this response.
     External(RefusedResponse),
     ExternalUnavailable,
 }

@@ -11,9 +11,10 @@ use std::sync::Arc;
 
 pub(super) struct Tally {
     rule: AuthRule,
-    /// The caller as the accepting providers know it, and the index of the provider that has named it.
+    /// The caller's identity, merged from the authentication providers that have accepted it, and the index of the one that names the
+    /// client.
     accepted: Option<(Arc<Identity>, usize)>,
-    /// The refusal that the caller is told, and the index of its provider.
+    /// The authentication failure that is reported to the caller, and the index of the provider that it comes from.
     refused: Option<(IdentityRefusal, usize)>,
 }
 
@@ -33,7 +34,7 @@ impl Tally {
         self.accepted.as_ref().map(|(identity, _)| identity)
     }
 
-    /// Counts the answer of the provider with the index `place`. Returns whether the others can still change the outcome.
+    /// Records the answer of the authentication provider with the index `place`. Returns whether the others can still change the outcome.
     pub(super) fn add(&mut self, providers: &[Arc<LiveProvider>], place: usize, answer: Result<Arc<Identity>, IdentityRefusal>) -> bool {
         match answer {
             Ok(identity) => {

@@ -20,7 +20,7 @@ pub fn key_part_name(part: &KeyPart) -> String {
     }
 }
 
-/// Returns the value that a request has for a part of a key, hidden if it is secret.
+/// Returns the value that a request has for a part of a limit's key, hidden if it is secret.
 pub fn key_part_value(keys: &KeyInputs<'_>, part: &KeyPart, redact: &[http::HeaderName]) -> Option<String> {
     let mut found = None;
     keys.read_part(part, &mut |value| found = Some(String::from_utf8_lossy(value).into_owned()));

@@ -1,5 +1,5 @@
-//! Decides limits that this node cannot decide alone: the key's owner or a store counts them. The request waits for the reply, no longer
-//! than the configuration allows, and is then decided by what this node has counted.
+//! Decides rate limits that this node cannot decide alone: the member that owns the limit's key, or Redis, counts them. The request waits
+//! for the reply, no longer than the configuration allows, and is then decided by what this node has counted.
 
 use super::LimitResult;
 use crate::{
@@ -12,7 +12,7 @@ use cluster::World;
 use config::{PartitionPolicy, StrictMode};
 use std::time::Instant;
 
-/// What decides limits: this node's counts, the members that own keys, and the store.
+/// What can decide a rate limit check: this node's limiter, the cluster member that owns the rate limit key, and Redis.
 pub(crate) struct LimitDeciders<'a> {
     limiter: &'a Limiter,
     cluster_node: Option<&'a ClusterNode>,
@@ -33,8 +33,9 @@ impl LimitResult<'_> {
         !self.undecided_keys.is_empty()
     }
 
-    /// Checks all limits of the route: first those that this node decides, then those of key owners, one after the other, and then those of
-    /// the store. A later limit takes nothing if an earlier one refuses, and what this node took is given back.
+    /// Checks all rate limits of the route: first those that this node decides, then those that the member owning the key decides, one
+    /// after the other, and then those in Redis. A later limit is not charged if an earlier one refuses, and this node's charges are
+    /// refunded.
     pub(crate) async fn decide_remotely(&mut self, deciders: &LimitDeciders<'_>) -> Result<(), Rejection> {
         let keys = std::mem::take(&mut self.undecided_keys);
         let cost = |check| self.live.cost_in_advance(self.limit_index(check));
@@ -87,7 +88,8 @@ impl LimitResult<'_> {
     }
 }
 
-/// Asks the key's owner. This node decides if it is the owner, or if there is no reply and the limit's policy allows it.
+/// Asks the cluster member that owns the rate limit key for a decision. This node decides if it is the owner, or if there is no reply and
+/// the limit's policy allows it.
 async fn decide_by_owner(deciders: &LimitDeciders<'_>, check: &LimitCheck<'_>, strict: StrictMode) -> Decision {
     let asked = deciders.world.now();
     let reply = match deciders.cluster_node {

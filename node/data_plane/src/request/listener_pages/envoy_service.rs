@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 const CALL_MAX: usize = 256 * 1024;
 const DESCRIPTORS_MAX: usize = 256;
 
-/// The longest name of a client in usage, in bytes.
+/// The longest name of a client in usage reports, in bytes.
 const CLIENT_MAX: usize = 256;
 
 pub(super) async fn respond(

@@ -24,7 +24,8 @@ const PARTS_MAX: usize = 5;
 
 const START: &str = "start-";
 
-/// The most cookies of other tabs that one response removes, because proxies limit the size of its head. The rest expire.
+/// The most cookies of other browser tabs' pending logins that one response removes, because proxies limit the size of its head. The rest
+/// expire.
 const REMOVED_MAX: usize = 16;
 
 /// The names and values of a request's login cookies. They are secrets, so they cannot be printed.
@@ -43,7 +44,7 @@ impl LoginCookies {
         Some(take_cookies(headers, is_own)).filter(|taken| !taken.is_empty()).map(|taken| Box::new(Self(taken)))
     }
 
-    /// Whether there is the first part of a session whose sealed text `is_known` accepts.
+    /// Whether the request has the first cookie of a login session, with encrypted content that `is_known` accepts.
     pub(super) fn has_session(headers: &HeaderMap, is_known: impl Fn(&[u8]) -> bool) -> bool {
         // One search costs less than splitting the cookies, and most requests have none of a login.
         static PREFIX: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(LOGIN_COOKIE_PREFIX));
@@ -101,7 +102,7 @@ impl CookieJar<'_> {
         self.set(&format!("{START}{}", browser.label()), &browser.to_string(), PENDING_MAX, &mut context.service_edits);
     }
 
-    /// Changes the cookie that counts logins, and removes those of other tabs.
+    /// Updates the latest cookie that counts the browser's pending logins, and removes such cookies of other tabs.
     pub(super) fn keep_one_browser(&self, change: impl FnOnce(&Browser) -> Browser, context: &mut RequestContext) {
         let browsers = self.browsers();
         let Some(kept) = Browser::latest(&browsers) else { return };

@@ -22,7 +22,8 @@ pub(super) struct Failure(pub(super) LoginRefusal, pub(super) String);
 
 pub(super) type PageResult = Result<Response<ResponseBody>, Failure>;
 
-/// The reason for which a login is begun: the page to return to, and the document of the route that has asked for the login.
+/// The reason for which a browser login is begun: the page to return to, and the configuration document of the route that has asked for the
+/// login.
 #[derive(Default)]
 struct Purpose<'a> {
     /// The path and query to return to after the login.
@@ -200,7 +201,7 @@ async fn callback(visit: &LoginVisit, context: &mut RequestContext) -> PageResul
     }
 }
 
-/// Sets the session's cookie, or returns why the login has to begin again.
+/// Completes a browser login at the issuer's callback: sets the session cookie, or returns why the login has to begin again.
 async fn complete(
     visit: &LoginVisit,
     used: &UsedLogin,

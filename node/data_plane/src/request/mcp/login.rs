@@ -41,8 +41,8 @@ pub(in crate::request) fn metadata(
     Some(metadata)
 }
 
-/// Adds the address of the metadata and the scopes to the refusal of a caller. `routes` are the route and its tool: a client asks for a token with
-/// exactly the scopes that are named, so these are those of both.
+/// Adds the URL of the OAuth resource metadata and the scopes to the challenge that a refused MCP client gets. `routes` are the route and
+/// its tool: a client asks for a token with exactly the scopes that are named, so those of both are named.
 #[cold]
 pub(in crate::request) fn with_challenge(mut why: Rejection, routes: [&LiveRoute; 2], checked: &CheckedRequest<'_>) -> Rejection {
     let route = &routes[0].route;

@@ -1,4 +1,5 @@
-//! Keeps what is compared of a response while that passes: its status, its body, and the status of gRPC at its end.
+//! Copies the parts of a response that traffic mirroring compares, while the response streams: its status, its body and its final gRPC
+//! status.
 
 use super::body_copy;
 use crate::bodies::{

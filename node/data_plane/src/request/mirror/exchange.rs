@@ -1,4 +1,4 @@
-//! Sends the copies of one request, and compares the answers.
+//! Sends the copies of one request to its mirror services, and compares their responses with that of the route's own service.
 
 use super::answer_copy::{AnswerCopy, ComingAnswer};
 use crate::{
@@ -40,7 +40,8 @@ const X_SHOAL_COPY: HeaderName = HeaderName::from_static("x-shoal-copy");
 /// The longest time that mirroring waits for a request body or a response.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The delay before the route's own service is asked again, so that a time in whole seconds has changed.
+/// The delay before a mirrored request is repeated at the route's own service to find what differs between any two responses. It is long
+/// enough for a timestamp in whole seconds to change.
 const NOISE_DELAY: Duration = Duration::from_millis(1_100);
 
 /// A mirror service that gets a copy of a request, with the slot and the memory that are reserved for the copy.
@@ -128,7 +129,8 @@ impl CopiedRequest {
         }
     }
 
-    /// Asks the route's own service again, and returns where its second response differs from its first.
+    /// Repeats a mirrored request at the route's own service, and returns where the second response differs from the first. Such
+    /// differences are noise.
     async fn own_differences(self: &Arc<Self>, target: &Target, first: Answer) -> Option<Differences> {
         sleep(NOISE_DELAY).await;
         if self.present.service.load.is_limiting() {

@@ -26,9 +26,9 @@ pub(super) struct ShownRequest {
     pub(super) target: String,
     pub(super) headers: HeaderMap,
     changed: Vec<HeaderName>,
-    /// The normal form of a path that has been changed, and the query.
+    /// The normalised path and the query, if an external processor has changed the request target.
     new_target: Option<(NormalPath<'static>, String)>,
-    /// Says which change of the last processor has been ignored.
+    /// A note for the log that says which change by the last external processor was ignored.
     remark: Option<String>,
 }
 
@@ -198,7 +198,8 @@ impl ShownRequest {
         }
     }
 
-    /// Hands the changes to the steps that build the request for the endpoint. The route stays the one that was chosen.
+    /// Hands the external processors' changes to the steps that build the request for the endpoint. The route stays the one that was
+    /// chosen.
     pub(super) fn apply(self, admitted: &mut AdmittedRequest<'_>, parts: &mut Parts, context: &RequestContext) -> Result<(), Rejection> {
         let AdmittedRequest { checked, live_route: live, identity, action: ResolvedAction::Forward(target), .. } = admitted else {
             return Ok(());

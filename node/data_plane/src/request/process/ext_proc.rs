@@ -38,7 +38,7 @@ pub(in crate::request) struct Stream {
     /// The messages for the processor. The channel holds at most two pieces, because each message waits for its answer.
     to_processor: mpsc::UnboundedSender<Bytes>,
     incoming: Incoming,
-    /// The parts that the processor is shown: the configured ones, until it asks for others.
+    /// The parts of the request and response that the external processor is sent: the configured ones, until it asks for others.
     modes: Modes,
     memory: MemoryBudget,
     /// A remark from processing the request, for the access log.

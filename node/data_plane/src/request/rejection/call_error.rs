@@ -10,7 +10,8 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, header};
 use proto::rpc_status::CallRejection;
 
-/// The most bytes of a processor's body that become a message. gRPC libraries refuse metadata over 8 KiB, and a byte may take three.
+/// The most bytes of an external processor's response body that become a gRPC status message. gRPC libraries refuse metadata over 8 KiB,
+/// and a byte may take three.
 const MESSAGE_MAX: usize = 2 << 10;
 
 impl Rejection {

@@ -1,4 +1,4 @@
-//! The members that a problem document needs so that the clients of models and of MCP show its text.
+//! The extra JSON fields that an error response (RFC 9457) needs so that LLM and MCP clients show its text.
 
 use crate::{live::snapshot::LiveRoute, protocol::problem_document::ProblemValue};
 use config::CostSource;

@@ -14,7 +14,8 @@ pub enum CredentialRefusal {
     Password(PasswordRefusal),
     Signature(SignatureRefusal),
     Certificate(CertificateRefusal),
-    /// The session is missing or not valid. The number is the `index` of the provider at which a browser could sign in.
+    /// The login session is missing or not valid. The number is the `index` of the authentication provider at which a browser could sign
+    /// in.
     Session(u32, SessionFault),
     /// The credential is in a cookie that a page of another origin has had the browser send.
     ForeignOrigin,

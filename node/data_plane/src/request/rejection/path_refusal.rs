@@ -9,17 +9,18 @@ pub enum PathRefusal {
     EncodedSlash,
     Semicolon,
     DoubleEscape,
-    /// The path has no normal form, which a transparent route needs if a service judges the path.
+    /// The path cannot be normalised. Even a `transparent` route needs that if an external service checks the request by its path.
     Judged(TargetError),
     /// An endpoint of a transparent route may read the path in a way that other rules apply to. The string explains that to the operator.
     OtherReading(Box<str>),
-    /// A `..` in one of the path's readings leads above what the route's rewrite or the service's base path leads to.
+    /// In one of the ways that an endpoint may interpret the path, a `..` escapes the prefix set by the route's rewrite or the service's
+    /// base path.
     LeavesRoute,
     TooManyReadings,
 }
 
 impl PathRefusal {
-    /// Returns the reason for the caller, which is not told of other routes.
+    /// Returns the text that tells the caller why its path is refused. It reveals nothing about other routes.
     pub(super) fn detail(&self) -> &'static str {
         match self {
             Self::Target(error) | Self::Judged(error) => error.as_str(),

@@ -15,13 +15,13 @@ pub(super) const ALGORITHMS: [(&str, TokenAlgorithm); 5] = [
     ("EdDSA", TokenAlgorithm::EdDsa),
 ];
 
-/// How long an assertion may be valid, in seconds. Libraries make them for a minute to an hour.
+/// How long an OAuth client assertion (JWT) may be valid, in seconds. Libraries make them for a minute to an hour.
 const LIFETIME_MAX: u64 = 3_600;
 
 /// How far the client's clock may be off, in seconds.
 const LEEWAY: u64 = 60;
 
-/// The most used assertions that are remembered. Further ones are refused until some have expired.
+/// The most used OAuth client assertions that are remembered to prevent replays. Further ones are refused until some have expired.
 const USED_MAX: usize = 100_000;
 
 /// The client assertions that this node has accepted, with their expiry in seconds since 1970. Each is accepted only once.
@@ -29,7 +29,7 @@ const USED_MAX: usize = 100_000;
 pub struct UsedAssertions(Mutex<HashMap<u128, u64>>);
 
 impl UsedAssertions {
-    /// Remembers an assertion as used, and returns whether it is new. `now` is in seconds since 1970.
+    /// Remembers an OAuth client assertion as used, and returns whether it is new. `now` is in seconds since 1970.
     fn insert(&self, id: u128, expires: u64, now: u64) -> Result<bool, OAuthError> {
         let mut used = lock(&self.0);
         if used.len() >= USED_MAX {

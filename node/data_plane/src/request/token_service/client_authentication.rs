@@ -13,7 +13,7 @@ use config::TokensConfig;
 use http::{HeaderMap, Method, header};
 use std::sync::Arc;
 
-/// A client or user, and what its tokens may have.
+/// A client or user that has authenticated to the token service, with the scopes, roles and plan that its access tokens may have.
 pub(super) struct AuthenticatedClient {
     pub(super) client: Arc<Client>,
     pub(super) record: RecordId,

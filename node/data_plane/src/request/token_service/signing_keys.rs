@@ -8,7 +8,7 @@ use cluster::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// How long a new cluster waits until the other nodes have the key, so that they accept its first token.
+/// How long a new cluster waits until the other nodes have the token signing key, so that they accept its first token.
 const REPLICATION_WAIT: Duration = Duration::from_secs(1);
 
 /// Makes a signing key if there is none to sign with, or if a new one is due and this is the member that makes it.

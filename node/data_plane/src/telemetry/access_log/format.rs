@@ -41,7 +41,7 @@ pub(crate) enum FieldValue<'a> {
     Text(Cow<'a, [u8]>),
     /// A timestamp, which shoal has written and which needs no escapes.
     Time(Vec<u8>),
-    /// A number, a list or an object.
+    /// A log field's number, list or object, encoded as JSON.
     Json(Vec<u8>),
 }
 

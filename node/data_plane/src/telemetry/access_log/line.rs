@@ -130,7 +130,7 @@ pub(crate) struct UnreadableLine<'a> {
 pub struct AccessLogPolicy {
     success: SamplingRate,
     errors: SamplingRate,
-    /// Whether lines with all fields go to a file or to standard output.
+    /// Whether the access log is written locally (to a file or standard output) in the default format, which has all fields.
     pub(super) writes_default_line: bool,
     /// The format of lines for a file or standard output, if it is not the default one.
     pub(super) format: Option<LineFormat>,
@@ -145,7 +145,7 @@ pub struct AccessLogPolicy {
     /// The encoded fields that are the same on every line: node, region, config.
     origin: Box<[u8]>,
     headers: Box<[LoggedHeader]>,
-    /// All headers that a line may have, in any form.
+    /// All request headers that an access log line may contain, in any of its formats.
     selected: Box<[HeaderName]>,
     claims: Box<[Arc<str>]>,
     host: bool,
@@ -156,7 +156,7 @@ pub struct AccessLogPolicy {
 #[derive(Debug)]
 struct LoggedHeader {
     name: HeaderName,
-    /// The encoded key, with quotes and colon.
+    /// The header's JSON key in the access log line, with quotes and colon.
     key: Box<[u8]>,
     redacted: bool,
 }

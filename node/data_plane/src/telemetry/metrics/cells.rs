@@ -30,7 +30,7 @@ pub struct Gauge(pub(super) Arc<GaugeValue>);
 #[derive(Default)]
 pub(super) struct GaugeValue {
     whole: Sums<1>,
-    /// The part of the gauge's value that is set, as the bits of an `f64`.
+    /// The part of the gauge's value that is assigned rather than incremented or decremented, as the bits of an `f64`.
     base: AtomicU64,
 }
 
@@ -54,7 +54,7 @@ impl MetricCell {
         }
     }
 
-    /// Returns a cell with the same value that is counted separately. A histogram is shared instead.
+    /// Returns an independent counter or gauge with the same value. A histogram is shared instead.
     pub(super) fn detached_copy(&self) -> Self {
         match self {
             Self::Counter(counter) => {
@@ -86,7 +86,7 @@ impl Counter {
         CounterFn::absolute(&*self.0, count);
     }
 
-    /// Returns a handle that can only write to the cell.
+    /// Converts this counter into a write-only handle of the `metrics` crate.
     pub fn into_handle(self) -> metrics::Counter {
         metrics::Counter::from_arc(self.0)
     }
@@ -115,7 +115,7 @@ impl Gauge {
         GaugeGuard(self.clone())
     }
 
-    /// Returns a handle that can only write to the cell.
+    /// Converts this gauge into a write-only handle of the `metrics` crate.
     pub fn into_handle(self) -> metrics::Gauge {
         metrics::Gauge::from_arc(self.0)
     }

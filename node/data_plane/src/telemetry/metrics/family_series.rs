@@ -1,4 +1,5 @@
-//! All series of one family: those with lines of their own, and those that share a line because `max_series` was reached.
+//! All series of one metric family: those that are exported separately, and those that are merged under `_other` because `max_series` was
+//! reached.
 
 use super::{LabelValues, MetricFamily, MetricKind, MetricUnit, OTHER, cells::MetricCell, lock};
 use std::{collections::BTreeMap, sync::Mutex};
@@ -11,14 +12,14 @@ pub(super) struct FamilySeries {
     series: Mutex<SeriesGroups>,
 }
 
-/// The cells of a metric family, by whether they have their own line. Each object has its own cell even if it shares a line, because its
-/// users set absolute values. Histograms are too large for that, so one is shared.
+/// The values of a metric family's series, by whether they are exported separately or merged under `_other`. A merged series still keeps
+/// its own value, because its users set absolute values. Histograms are too large for that, so one is shared.
 #[derive(Default)]
 struct SeriesGroups {
     own: SeriesMap,
     beyond: SeriesMap,
-    /// The values that the `_other` series include in addition to `beyond`: the histograms, and the counts of objects that were removed or
-    /// now have their own series. Those counts stay because a counter must not decrease.
+    /// The values that the `_other` overflow series include in addition to `beyond`: the histograms, and the counts of configuration
+    /// objects that were removed or now have their own series. Those counts stay because a counter must not decrease.
     shared: SeriesMap,
 }
 
@@ -27,8 +28,8 @@ impl FamilySeries {
         Self { family, series: Mutex::default() }
     }
 
-    /// Returns the cell of the series with these label values. `reserve` tries to reserve a line for it within `max_series`. `Err` has a
-    /// new cell without a line of its own.
+    /// Returns the counter, gauge or histogram with these label values. `reserve` tries to reserve room for its series within `max_series`.
+    /// `Err` has a new one that got no room, and is merged under `_other`.
     pub(super) fn cell(&self, values: &[&str], reserve: impl FnOnce() -> bool, is_new: &mut bool) -> Result<MetricCell, MetricCell> {
         let values: Box<[Box<str>]> = values.iter().map(|value| Box::from(*value)).collect();
         let SeriesGroups { own, beyond, shared } = &mut *lock(&self.series);
@@ -62,7 +63,7 @@ impl FamilySeries {
         lock(&self.series).own.insert(values, cell);
     }
 
-    /// Returns the cells of the series that `is_wanted` accepts, each with its label values.
+    /// Returns the counters, gauges or histograms of the series that `is_wanted` accepts, each with its label values.
     pub(super) fn cells(&self, is_wanted: impl Fn(&[Box<str>], &MetricCell) -> bool) -> Vec<(Box<[Box<str>]>, MetricCell)> {
         let SeriesGroups { own, beyond, .. } = &*lock(&self.series);
         own.iter()
@@ -72,7 +73,7 @@ impl FamilySeries {
             .collect()
     }
 
-    /// Removes series. Returns how many of them had lines of their own.
+    /// Removes metric series. Returns how many of them were exported separately rather than merged under `_other`.
     pub(super) fn remove(&self, mut is_gone: impl FnMut(&[Box<str>]) -> bool) -> usize {
         let SeriesGroups { own, beyond, shared } = &mut *lock(&self.series);
         beyond.retain(|values, cell| {
@@ -87,7 +88,8 @@ impl FamilySeries {
         before - own.len()
     }
 
-    /// Removes the series whose first label has this value, without looking at the others. Returns how many had lines of their own.
+    /// Removes the metric series whose first label has this value, without looking at the others. Returns how many were exported separately
+    /// rather than merged under `_other`.
     pub(super) fn remove_by_first(&self, first: &str) -> usize {
         let SeriesGroups { own, beyond, shared } = &mut *lock(&self.series);
         let keys = |map: &SeriesMap| with_first(map, first).map(|(values, _)| values.clone()).collect::<Vec<_>>();
@@ -110,7 +112,7 @@ impl FamilySeries {
         lines
     }
 
-    /// Number of lines that are shared under `_other`.
+    /// Returns the number of this metric family's `_other` series, into which series beyond `max_series` are merged.
     pub(super) fn shared(&self) -> usize {
         self.sums(&lock(&self.series)).len()
     }
@@ -152,7 +154,8 @@ fn with_first<'m>(map: &'m SeriesMap, first: &'m str) -> impl Iterator<Item = (&
     map.range::<Box<[Box<str>]>, _>(Box::from([Box::from(first)])..).take_while(move |(values, _)| *values[0] == *first)
 }
 
-/// Adds the count of a counter to its shared line before the counter leaves it.
+/// Keeps a counter's count in its `_other` overflow series before the counter stops being merged into it, so that the series does not
+/// decrease.
 fn add_to_shared(shared: &mut SeriesMap, other: Box<[Box<str>]>, cell: &MetricCell) {
     if let MetricCell::Counter(counter) = cell {
         let cell = shared.entry(other).or_insert_with(|| MetricCell::new(MetricKind::Counter));

@@ -1,4 +1,5 @@
-//! Handles of the cells that a revision uses, so that counting a request needs no look-up.
+//! Handles of the metric cells (counters, gauges and histograms) that a configuration revision uses, so that counting a request needs no
+//! look-up.
 //!
 //! A route gets its cells when it handles its first request: most of ten thousand routes are rarely used, and a reload should not create
 //! their cells.
@@ -126,7 +127,7 @@ impl RouteMetrics {
         }
     }
 
-    /// Returns a handle that shares this handle's cells, and therefore its totals.
+    /// Returns another handle to the same metrics of the route, so that both have the same totals.
     pub(crate) fn shared(&self) -> Self {
         self.cells();
         self.clone()
@@ -149,7 +150,7 @@ impl RouteMetrics {
 pub enum Unrouted {
     /// No route matches, or the request is refused or redirected before one is looked for.
     Unmatched,
-    /// A page of the listener for callers, such as `/auth`.
+    /// A built-in path that the listener serves to callers, such as `/auth`.
     OwnPage,
     /// A health probe, or a scrape of the metrics.
     Monitoring,
@@ -182,7 +183,7 @@ impl UnroutedMetrics {
         }
     }
 
-    /// Returns the unpublished registry, which counts the requests without a route except monitoring.
+    /// Returns the metrics registry that is never exported. It counts the requests without a route, except health probes and scrapes.
     pub(crate) fn unpublished(&self) -> &Metrics {
         &self.unmatched.metrics
     }

@@ -1,4 +1,4 @@
-//! Handles of the cells of a listener.
+//! Handles to the metrics of a listener.
 
 use super::{CONNECTIONS, CONNECTIONS_ENDED, CONNECTIONS_REFUSED, Counter, Gauge, HTTP_SERVER_ACTIVE_REQUESTS, Metrics};
 use std::sync::Arc;

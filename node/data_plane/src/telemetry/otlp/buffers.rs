@@ -12,10 +12,10 @@ const BUFFERS: usize = 8;
 /// Size of one buffer, in bytes. Together they hold some seconds of a busy node.
 const BUFFER_MAX: usize = 512 << 10;
 
-/// The size limit of a batch of items, in bytes. A collector takes 4 MiB over gRPC.
+/// The size limit of a batch of spans or log records, in bytes. An OTLP collector takes 4 MiB over gRPC.
 const BATCH_MAX: usize = 2 << 20;
 
-/// The number of waiting bytes from which they are sent without further delay.
+/// The size of the buffered spans or log records, in bytes, from which they are exported without further delay.
 pub(super) const SEND_SIZE: usize = 512 << 10;
 
 #[derive(Debug, Default)]
@@ -32,8 +32,8 @@ pub(crate) struct Batch {
 }
 
 impl ExportBuffers {
-    /// Buffers encoded items, and returns how many bytes were waiting before. `None` if there is no room, or if all buffers are in use at
-    /// this moment.
+    /// Buffers encoded spans or log records, and returns how many bytes were waiting before. `None` if there is no room, or if all buffers
+    /// are in use at this moment.
     pub(super) fn add(&self, items: &[u8], count: u64, home: usize) -> Option<usize> {
         for offset in 0..BUFFERS {
             let mut buffer = match self.buffers[home.wrapping_add(offset) % BUFFERS].try_lock() {

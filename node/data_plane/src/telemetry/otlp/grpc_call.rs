@@ -65,7 +65,7 @@ impl GrpcStatus {
 #[derive(Clone, Copy)]
 pub(crate) struct GrpcCall<'a> {
     pub(crate) path: &'a str,
-    /// Whether the service has the method, as far as shoal can know. Callers can invent others without end.
+    /// Whether the gRPC service defines the called method, as far as shoal can know. Callers can invent any number of other method names.
     pub(crate) is_known: bool,
     /// The call's gRPC status. `None` if there was no response, or if it broke off.
     pub(crate) status: Option<GrpcStatus>,

@@ -44,13 +44,13 @@ pub(super) fn bytes(out: &mut Vec<u8>, field: u8, value: &[u8]) {
     out.extend_from_slice(value);
 }
 
-/// Writes what precedes a message whose length is known.
+/// Writes the tag and the length that precede a nested protobuf message.
 pub(super) fn message_head(out: &mut Vec<u8>, field: u8, length: usize) {
     tag(out, field, WireType::Bytes);
     encode_varint(length as u64, out);
 }
 
-/// Writes a short message within another one.
+/// Writes a short protobuf message as a field of another one.
 pub(super) fn message(out: &mut Vec<u8>, field: u8, write: impl FnOnce(&mut Vec<u8>)) {
     tag(out, field, WireType::Bytes);
     let begin = out.len();

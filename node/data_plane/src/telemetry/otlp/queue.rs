@@ -10,7 +10,7 @@ use crate::telemetry::{
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::Notify, time::timeout};
 
-/// Longest time that an item waits to be sent.
+/// The longest time that a span or log record waits to be exported.
 const SEND_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -30,7 +30,8 @@ impl ExportQueue {
         Arc::new(Self { signal, buffers: ExportBuffers::default(), work_available: Notify::new(), enough: Notify::new(), dropped })
     }
 
-    /// Queues `count` encoded items for sending. `home` is any number, and different for most threads or requests.
+    /// Queues `count` encoded spans or log records for export. `home` selects the buffer to try first: it is any number that is different
+    /// for most threads or requests.
     pub(crate) fn add(&self, items: &[u8], count: u64, home: usize) {
         let Some(before) = self.buffers.add(items, count, home) else { return self.dropped.add(count) };
         if before == 0 {
@@ -41,7 +42,7 @@ impl ExportQueue {
         }
     }
 
-    /// Waits until there are enough items, or until the first has waited long enough.
+    /// Waits until enough spans or log records are queued for an export, or until the first has waited long enough.
     pub(crate) async fn wait_until_due(&self) {
         self.work_available.notified().await;
         // The timeout and enough items are handled alike.

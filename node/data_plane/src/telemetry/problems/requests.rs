@@ -23,7 +23,7 @@ pub enum Symptom {
     SlowRoute,
     /// Slow responses, counted by `ENDPOINT of SERVICE`.
     SlowEndpoint,
-    /// Refusals, counted by the setting that would have let the request pass.
+    /// Refused requests, counted by the configuration setting that would have let the request pass.
     Refusal,
     /// Requests that a limit has refused, counted by limit.
     Limited,
@@ -42,10 +42,10 @@ pub struct RequestTallies(Mutex<BTreeMap<Symptom, BTreeMap<String, Tally>>>);
 
 #[derive(Clone, Debug)]
 pub struct Tally {
-    /// The number of requests since the subject was last forgotten.
+    /// The number of failed, slow or refused requests for this route, host or other subject since its count last expired.
     pub total: u64,
     pub last: Instant,
-    /// The cause of the symptom in a request of the last seconds.
+    /// Why one of the requests counted in the last seconds has failed, was slow or was refused.
     pub cause: String,
     step_began: Instant,
     in_step: u64,
@@ -77,7 +77,7 @@ impl RequestTallies {
         tally.last = now;
     }
 
-    /// Returns the tallies of all symptoms and subjects, and forgets the expired ones.
+    /// Returns the counts of failed, slow and refused requests by symptom and subject (such as a route), and forgets the expired ones.
     pub fn all(&self, now: Instant) -> Vec<(Symptom, String, Tally)> {
         let mut all = Vec::new();
         for (symptom, subjects) in lock(&self.0).iter_mut() {

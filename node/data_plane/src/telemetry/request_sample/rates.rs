@@ -51,12 +51,13 @@ impl SampleSlot {
 pub(super) struct SamplingRates {
     node_debt: u32,
     route_debts: BTreeMap<SampleSlot, u32>,
-    /// The route whose sampling debt was reduced last. Busy routes take turns.
+    /// The route whose sampling debt (sampled requests that time has not paid off yet) was reduced last. Busy routes take turns.
     last_paid: SampleSlot,
 }
 
 impl SamplingRates {
-    /// Adds a sampled request to the sampling debts. Returns its route's level: at level `n`, one in 2ⁿ requests is sampled.
+    /// Adds a sampled request to the debts of the node and the route, which lower their sampling rates. Returns its route's level: at level
+    /// `n`, one in 2ⁿ requests is sampled.
     pub(super) fn charge(&mut self, slot: SampleSlot, cost: u32) -> u32 {
         // A route that is drawn in spite of the node's level is probably busy. Its own level takes over, so that the node's can fall.
         let least = self.node_level() * ROUTE_STEP;
@@ -74,7 +75,8 @@ impl SamplingRates {
         self.node_debt.saturating_sub(NODE_DEBT_TOLERATED) / NODE_STEP
     }
 
-    /// Reduces the sampling debts for one second that has passed. `set_level` receives each route whose sampling level may have changed.
+    /// Reduces the sampling debts, which each sampled request adds to, for one second that has passed. `set_level` receives each route
+    /// whose sampling level may have changed.
     pub(super) fn pass_second(&mut self, mut set_level: impl FnMut(SampleSlot, u32)) {
         self.node_debt = self.node_debt.saturating_sub(NODE_RATE);
         if self.node_debt == 0 {

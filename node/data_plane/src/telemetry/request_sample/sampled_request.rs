@@ -28,9 +28,9 @@ const OVERHEAD: usize = 64;
 #[derive(Debug)]
 pub struct SampledRequest {
     pub at: Instant,
-    /// The number of requests that this one stands for.
+    /// The number of real requests that this sampled request represents.
     pub weight: u32,
-    /// The random number that decides a `split`, alike under every configuration.
+    /// The random number that chooses the service of a traffic `split`. It is kept so that it is the same under every configuration.
     pub chance: u64,
     pub listener: ListenerName,
     pub connection: ConnectionFacts,
@@ -41,34 +41,36 @@ pub struct SampledRequest {
     pub headers: KeptHeaders,
     /// The declared length of the body. `None` if its length is unknown.
     pub declared_length: Option<u64>,
-    /// The shape of the body. Set once the whole body has come, if a schema could be about it and it is not too large.
+    /// The structure and types of the sampled request's body, without values. Set once the whole body has come, if a schema could apply to
+    /// it and it is not too large.
     pub shape: OnceLock<BodyShape>,
-    /// The revision that has refused the request's parameters or body, if any.
+    /// The configuration revision that has refused the sampled request's parameters or body, if any.
     pub refused_in: OnceLock<Revision>,
     pub hidden_matches: Vec<HiddenMatch>,
-    /// The answers of all providers, also those that the request's route does not use.
+    /// What each authentication provider has said about the sampled request's credentials, also those that its route does not use.
     pub answers: Vec<(Arc<AuthProvider>, ProviderAnswer)>,
 }
 
-/// What a provider says about the credential of a request, before the rules of any route.
+/// What an authentication provider says about the credential of a request, before the access rules of any route are applied.
 #[derive(Clone, Debug)]
 pub enum ProviderAnswer {
     Accepted(Arc<Identity>),
-    /// The key is valid, but not from this address or for this method.
+    /// The API key is valid, but not from this address or for this method.
     Forbidden(Arc<Identity>, AccessDenial),
     NoCredential,
     KeyRefused(KeyRefusal),
     TokenRefused(TokenRefusal),
     PasswordRefused,
     ForeignOrigin,
-    /// The provider could not decide from memory.
+    /// The authentication provider could not decide without waiting, for example for an external service.
     Unknown,
 }
 
-/// Whether a request has met the conditions of a route on headers and parameters, one of which reads a value that is not kept.
+/// Whether a sampled request has met a route's match conditions on headers and query parameters, one of which reads a value that the sample
+/// does not keep.
 #[derive(Clone, Copy, Debug)]
 pub struct HiddenMatch {
-    /// The hash of the route's conditions, from [`HiddenMatch::fingerprint`].
+    /// The hash of the route's match conditions on headers and query parameters, from [`HiddenMatch::fingerprint`].
     pub conditions: u64,
     pub is_met: bool,
 }
@@ -167,7 +169,7 @@ impl KeptHeaders {
         self.iter().any(|(kept, _)| kept == name.as_str().as_bytes())
     }
 
-    /// Whether the request had a value of this header that is not kept.
+    /// Whether the sampled request had a value of this header that was left out of the sample.
     pub fn hides(&self, name: &HeaderName) -> bool {
         self.iter().any(|(kept, value)| value.is_none() && kept == name.as_str().as_bytes())
     }

@@ -14,7 +14,7 @@ pub enum Shape {
     List(Box<[Shape]>),
     /// An object, with the shapes of its fields in the order of their name hashes.
     Object(Box<[(FieldHash, Shape)]>),
-    /// The value of a form's field, whose type depends on its text.
+    /// The value of a field in a form body. Its type is unknown, because that depends on its text, which the request sample does not keep.
     Any,
 }
 
@@ -30,7 +30,7 @@ pub enum BodyShape {
 }
 
 impl FieldHash {
-    /// Hashes the name of a field. `salt` differs between requests.
+    /// Hashes the name of a field in a sampled request's body. `salt` differs between requests.
     pub fn of(name: &str, salt: u64) -> Self {
         Self(stable_hash(&[&salt.to_le_bytes(), name.as_bytes()]))
     }

@@ -19,7 +19,7 @@ use proto::external_processor::{
 };
 use std::time::Duration;
 
-/// The most characters of `details` that the access log takes.
+/// The most characters of the `details` in an external processor's `ImmediateResponse` that the access log takes.
 const DETAILS_MAX: usize = 200;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(super) enum Part {
     ResponseTrailers,
 }
 
-/// The parts after the request's head that a processor is shown.
+/// The `ext_proc` processing mode: which parts of the request and response, besides the request head, an external processor is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Modes {
     pub(super) request_body: bool,
@@ -40,16 +40,16 @@ pub(super) struct Modes {
     pub(super) response_trailers: bool,
 }
 
-/// The changes that a processor asks for in one part of a request or response.
+/// The changes that an external processor asks for in one part of a request or response.
 #[derive(Default)]
 pub(super) struct Change {
     pub(super) head: HeadChange,
     pub(super) body: Option<Bytes>,
-    /// Whether the processor wants no further message about this request or response.
+    /// Whether the external processor wants no further message about this request or response.
     pub(super) is_last: bool,
 }
 
-/// What an `ImmediateResponse` says in addition to the HTTP response. It is among the extensions of that response.
+/// A response extension with the gRPC status and the `details` of an external processor's `ImmediateResponse`.
 #[derive(Clone)]
 pub(in crate::request) struct ImmediateStatus {
     /// The gRPC status for gRPC and Connect callers, which get the body as the message.

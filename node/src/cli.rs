@@ -242,7 +242,7 @@ struct CliContext {
     environment: Arc<HashMap<String, String>>,
     /// The Key Vault client, whose secrets appear as files of `world`.
     key_vault: Arc<KeyVault>,
-    /// The sockets that the process has inherited, which listeners of `world` use.
+    /// The listening sockets that the process has inherited. Listeners that are opened through `world` use them.
     sockets: Arc<InheritedSockets>,
     /// The name with which the process was started, for commands in messages that users copy.
     program: String,

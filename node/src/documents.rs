@@ -88,7 +88,7 @@ pub(crate) struct Documents {
     /// Whether the node was started with `[[admin.operators]]`.
     has_operator_rules: bool,
     jobs: jobs::Jobs,
-    /// Documents that operators are changing through this node, each with its new content.
+    /// The configuration documents that operators are changing through this node, each with its new content.
     changing: Mutex<BTreeMap<Arc<str>, Option<Arc<DocumentContent>>>>,
     change_ended: tokio::sync::Notify,
     /// A lock held while a change is stored: changes through this node are tried concurrently, but stored one after the other.

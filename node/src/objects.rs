@@ -203,12 +203,14 @@ impl Objects {
         state.translator.translate(&state.store, (base, self.is_configured(base)), &self.host, self.world.now())
     }
 
-    /// Whether the base configuration has arrived. Its first documents may have defaults that protect Ingresses.
+    /// Whether the configuration that Kubernetes objects are added to has arrived. Its first documents may have defaults that protect
+    /// Ingresses.
     fn is_configured(&self, base: &GatewayConfig) -> bool {
         !self.status.awaits_configuration() || !base.carried.documents().is_empty()
     }
 
-    /// Returns what the node would serve with another base and with these Kubernetes objects applied. It changes nothing. Blocks.
+    /// Returns what the node would serve with another base configuration and with these Kubernetes objects applied. It changes nothing.
+    /// Blocks.
     pub(crate) fn draft(&self, base: &Arc<GatewayConfig>, applied: &[(ObjectKind, &Value)]) -> (Arc<GatewayConfig>, Translator) {
         let (mut store, mut translator) = {
             let state = self.state();
@@ -226,7 +228,7 @@ impl Objects {
         (translator.translate(&store, base, &self.host, self.world.now()), translator)
     }
 
-    /// Returns the notes on the current Kubernetes objects, with which those of a draft are compared. Blocks.
+    /// Returns the notes from translating the current Kubernetes objects, for comparison with those of a proposed change. Blocks.
     pub(crate) fn notes(&self) -> Vec<translate::objects::ObjectNote> {
         self.state().translator.notes()
     }
@@ -248,7 +250,8 @@ impl Objects {
         }
     }
 
-    /// Begins the status writes that are due, and returns when the next work is due. To be called once `served` is being served.
+    /// Begins the due writes of Kubernetes objects' status, and returns when the next work is due. To be called once `served` is being
+    /// served.
     pub(crate) async fn finish(self: &Arc<Self>, served: Arc<GatewayConfig>) -> Option<Instant> {
         self.offload(move |it| it.plan(&served)).await
     }

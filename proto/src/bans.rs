@@ -13,7 +13,7 @@ pub const BYTES_MAX: usize = 200 << 10;
 pub const STRIKES_MAX: usize = 512;
 pub const BANS_MAX: usize = 256;
 
-/// The longest name of a client, and the longest reason, in bytes.
+/// The longest client name, and the longest reason, in a message about bans, in bytes.
 pub const TEXT_MAX: usize = 256;
 
 const FIXED: Configuration<LittleEndian, Fixint, Limit<{ 4 * BYTES_MAX }>> = bincode::config::legacy().with_limit();
@@ -58,12 +58,14 @@ pub struct SentBan {
 /// The strikes (responses that count towards a ban) that one node has counted since it sent its last batch.
 #[derive(Clone, PartialEq, Eq, Debug, bincode::Encode, bincode::Decode)]
 pub struct StrikeBatch {
-    /// Identifies the node that has counted the strikes: a random number that it has drawn at its start.
+    /// Identifies the node that has counted the strikes (responses that count towards a ban): a random number that it has drawn at its
+    /// start.
     pub origin: u64,
     pub number: u64,
-    /// When the batch was sent, in milliseconds by the monotonic clock of the node that has made it.
+    /// When this batch of strikes (responses that count towards a ban) was sent, in milliseconds by the monotonic clock of the node that
+    /// has made it.
     pub sent_ms: u64,
-    /// Whether this batch of strikes has been forwarded to another region.
+    /// Whether this batch of strikes (responses that count towards a ban) has been forwarded to another region.
     pub has_crossed: bool,
     pub strikes: Vec<(BanKey, u32)>,
 }
@@ -71,7 +73,7 @@ pub struct StrikeBatch {
 #[derive(Clone, PartialEq, Eq, Debug, bincode::Encode, bincode::Decode)]
 pub enum BanMessage {
     Strikes(StrikeBatch),
-    /// The bans that have changed in the sender's table after its change `after`, up to its change `upto`.
+    /// The bans that have changed in the sender's ban table after change number `after`, up to change number `upto`.
     Changes {
         table: u64,
         after: u64,

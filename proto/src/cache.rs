@@ -34,8 +34,8 @@ pub struct CacheReply {
     /// An encoded [`SharedResponse`].
     #[prost(bytes = "bytes", tag = "2")]
     pub response: Bytes,
-    /// How many microseconds before the question arrived the fetch of the response began. `fetched_after` is how many after; one of the two
-    /// is 0.
+    /// How many microseconds before the other node's cache lookup arrived the upstream fetch of the response began. `fetched_after` is how
+    /// many after; one of the two is 0.
     #[prost(uint64, tag = "3")]
     pub fetched_ago: u64,
     #[prost(uint64, tag = "4")]
@@ -47,7 +47,7 @@ pub struct CacheReply {
 pub enum ReplyKind {
     /// No cached response is available, so the receiver fetches the response from the endpoint for itself.
     Nothing = 0,
-    /// The receiver has to wait for another message: the response is being fetched, or follows.
+    /// The node that asked for a cached response has to wait for another message: the response is being fetched, or follows.
     Wait = 1,
     /// The receiver has to fetch the response from the endpoint for all nodes of the region, and to reply with the result.
     Fetch = 2,

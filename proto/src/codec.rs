@@ -116,7 +116,7 @@ impl<T: WireMessage, U: WireMessage> Codec for BoundedCodec<T, U> {
     }
 }
 
-/// One direction of a call.
+/// The encoder or decoder for one direction of a gRPC call between nodes.
 pub struct OneWayCodec<T>(PhantomData<T>);
 
 impl<T: WireMessage> Encoder for OneWayCodec<T> {

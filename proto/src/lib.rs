@@ -38,5 +38,5 @@ pub use peer::{
     refusal::Reason,
 };
 
-/// The protocol versions that this build supports on a link: the newest, and the one before it.
+/// The protocol versions that this build supports on a connection between nodes: the newest, and the one before it.
 pub const PROTOCOLS: std::ops::RangeInclusive<u32> = 1..=1;

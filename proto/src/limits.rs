@@ -23,7 +23,7 @@ use bytes::{BufMut, BytesMut};
 /// The size limit of an encoded message between nodes about rate limits, in bytes.
 pub const BYTES_MAX: usize = 64 << 10;
 
-/// The longest name of a sender or recipient in bytes.
+/// The longest node name of a rate limit message's sender or recipient, in bytes.
 pub const NAME_MAX: usize = 63;
 
 /// The size of the longest encoded item in a rate limit message, in bytes, including the byte for its kind.
@@ -32,7 +32,7 @@ pub const ITEM_BYTES_MAX: usize = 1 + 24 + 32;
 /// The largest usage of a quota that an item may report.
 pub const QUOTA_USED_MAX: u64 = 1 << 48;
 
-/// The longest header in front of the items, in bytes.
+/// The longest header in front of the items of a rate limit message, in bytes.
 pub const HEADER_BYTES_MAX: usize = 1 + 2 * (1 + NAME_MAX) + 8;
 
 /// The number of items that always fit into one rate limit message.
@@ -43,7 +43,7 @@ pub struct LimitMessage {
     pub hops_left: u8,
     pub from: String,
     pub to: String,
-    /// Identifies the sender's run. Items of a later incarnation replace those of earlier ones of the same sender.
+    /// Identifies the run of the sending node's process. Rate limit items from a later run replace those from the same node's earlier runs.
     pub incarnation: u64,
     pub items: Vec<LimitItem>,
 }
@@ -62,7 +62,7 @@ pub struct ItemHeader {
     pub check: u32,
     /// A hash of the limit's name.
     pub limit: u64,
-    /// The item's sequence number, which orders the items that one run of a node sends about one key.
+    /// The item's sequence number, which orders the items that a node sends about one rate limit key between two restarts.
     pub number: u32,
 }
 
@@ -70,7 +70,7 @@ pub struct ItemHeader {
 pub enum ItemBody {
     UsageReport(LimitTerms, UsageReport),
     LeaseGrant(LeaseGrant),
-    /// The number of tokens in a key's bucket, sent to nodes that have not reported the key.
+    /// The number of tokens in a rate limit key's bucket, sent to nodes that have not reported any use of the key.
     LevelHint(f32),
     RegionReport(LimitTerms, RegionReport),
     DecisionRequest(DecisionRequest),
@@ -80,7 +80,7 @@ pub enum ItemBody {
     KeyReset(KeyReset),
 }
 
-/// The rate and burst of a limit for each key, in tokens.
+/// The refill rate and burst size of the token bucket that a rate limit has for each key.
 #[derive(Clone, Copy, PartialEq, Debug, Encode, Decode)]
 pub struct LimitTerms {
     /// The rate at which the limit's token bucket refills, in tokens per second.
@@ -91,30 +91,33 @@ pub struct LimitTerms {
 /// A node's use of one rate limit key, as reported to the key's owner: the node that coordinates the key in its region.
 #[derive(Clone, Copy, PartialEq, Debug, Encode, Decode)]
 pub struct UsageReport {
-    /// Tokens admitted since the node began to count this key; wraps around at 2³².
+    /// The rate limit tokens admitted since the node began to count this key; wraps around at 2³².
     pub admitted: u32,
-    /// Tokens requested per second, granted or not.
+    /// The rate limit tokens requested per second at the node for this key, granted or not.
     pub demand: f32,
     /// How many tokens the node believes to be left in the bucket.
     pub tokens_left: f32,
-    /// The rate of the lease that limits the node; zero if none does.
+    /// The tokens per second of the lease (the node's share of the rate limit) that restricts the node; zero if none does.
     pub lease_rate: f32,
-    /// The value of `admitted` that an owner confirmed last. A new owner may not know of anything admitted after it.
+    /// The value of `admitted` that the rate limit key's coordinating node (its owner) acknowledged last. A new owner may not know of
+    /// anything admitted after it.
     pub confirmed: u32,
     /// Whether the node has refused a request for lack of tokens since the previous report.
     pub refused: bool,
 }
 
-/// The reply of a rate limit key's owner to a [`UsageReport`]: the level of the token bucket, and the node's lease.
+/// The reply of the node that coordinates a rate limit key to a [`UsageReport`]: the level of the token bucket, and the reporting node's
+/// share of the limit (its lease).
 #[derive(Clone, Copy, PartialEq, Debug, Encode, Decode)]
 pub struct LeaseGrant {
-    /// Tokens in the region's bucket, after subtracting what the node has admitted up to `confirmed`; negative if the
-    /// bucket is in debt.
+    /// The tokens in the region's bucket for the rate limit key, after subtracting what the node has admitted up to `confirmed`; negative
+    /// if the bucket is in debt.
     pub level: f32,
-    /// The last [`UsageReport::admitted`] that the owner has received.
+    /// The last [`UsageReport::admitted`] that the node which coordinates the rate limit key has received.
     pub confirmed: u32,
     pub lease: Lease,
-    /// Whether the lease is in force now. If not, it comes into force once the owner has been silent for a while.
+    /// Whether the lease (the node's share of the rate limit) is in force now. If not, it comes into force once the node that coordinates
+    /// the key has been silent for a while.
     pub is_binding: bool,
 }
 
@@ -123,7 +126,7 @@ pub struct LeaseGrant {
 pub struct Lease {
     /// The tokens per second that the lease lets the node admit. This limit applies while the key's owner is silent.
     pub rate: f32,
-    /// The part of the requested tokens that may be admitted, from 0 to 1. It replaces the rate where a node's share
+    /// The fraction of the requested rate limit tokens that may be admitted, from 0 to 1. It replaces the lease's rate where a node's share
     /// would be less than about one token at a time. Zero if the rate applies.
     pub portion: f32,
 }
@@ -131,13 +134,13 @@ pub struct Lease {
 /// A region's use of one rate limit key, as the key's owner reports it to the owners of the same key in other regions.
 #[derive(Clone, Copy, PartialEq, Debug, Encode, Decode)]
 pub struct RegionReport {
-    /// Tokens that the region has admitted, as far as this owner knows.
+    /// The rate limit tokens that the region has admitted for the key, as far as the node that coordinates the key there knows.
     pub admitted: f64,
-    /// Tokens requested per second in the region.
+    /// The rate limit tokens requested per second for the key in the region.
     pub demand: f32,
     /// The number of tokens in the key's bucket, as far as the reporting node knows.
     pub level: f32,
-    /// How many milliseconds ago the reporting node began to keep the account of this rate limit key.
+    /// How many milliseconds ago the reporting node began to track this rate limit key for its region.
     pub age: u32,
 }
 
@@ -146,17 +149,17 @@ pub struct RegionReport {
 pub struct DecisionRequest {
     /// The number of tokens that the request takes from the rate limit's bucket.
     pub cost: u32,
-    /// The time until the bucket is full, in microseconds, as an owner last told the requesting node: that may have
-    /// been another owner.
+    /// The time until the token bucket is full, in microseconds, as the requesting node last heard from the rate limit key's coordinating
+    /// node. That may have been another node than now.
     pub time_to_full_us: u64,
 }
 
 /// The reply to a [`DecisionRequest`]: whether the owner of the rate limit key admits the request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct DecisionReply {
-    /// [`ItemHeader::number`] of the request.
+    /// The sequence number ([`ItemHeader::number`]) of the request for a rate limit decision that this reply answers.
     pub request_number: u32,
-    /// Whether the owner has such a limit. If not, the requesting node decides by itself.
+    /// Whether the node that coordinates the key has this rate limit. If not, the requesting node decides by itself.
     pub has_limit: bool,
     pub granted: bool,
     /// The time until the bucket is full, in microseconds.
@@ -186,7 +189,7 @@ pub struct QuotaTotal {
 /// Tells a node that an operator has reset the count of one key of a rate limit or quota.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct KeyReset {
-    /// The new [`QuotaUsed::window_start`]; 0 if the limit is no quota.
+    /// The quota's window after the reset, encoded as in [`QuotaUsed::window_start`]; 0 if the limit is no quota.
     pub stamp: u64,
 }
 
@@ -204,12 +207,12 @@ impl QuotaRow {
     /// The [member](QuotaUsed::member) of rows in which a node stores its own usage.
     pub const THIS_NODE: u64 = 0;
 
-    /// Set in the [window start](QuotaUsed::window_start) of a row that has the usage of all other nodes together. A
-    /// node that does not hold the account of a key knows only this sum. Version 0.1.0 takes such a row for one of
-    /// another window and ignores it.
+    /// Set in the [window start](QuotaUsed::window_start) of a stored quota row that has the usage of all other nodes together. A node that
+    /// does not track each node's usage of a key knows only this sum. Version 0.1.0 takes such a row for one of another window and ignores
+    /// it.
     pub const OTHER_NODES_FLAG: u64 = 1 << 63;
 
-    /// Converts the rows for another node's disk. What this node stored about itself becomes usage of `member`. The sum
+    /// Converts stored rows of quota usage for another node's disk. What this node stored about itself becomes usage of `member`. The sum
     /// of all other nodes is dropped, because it includes the node that gets the rows.
     pub fn for_other_node(rows: Vec<Self>, member: u64) -> Vec<Self> {
         let kept = rows.into_iter().filter(|row| row.used.window_start & Self::OTHER_NODES_FLAG == 0);
@@ -345,7 +348,7 @@ impl ItemBody {
         }
     }
 
-    /// Whether the numbers of this item are in the range that a correct node sends.
+    /// Whether the numbers of this item of a rate limit message are in the range that a correct node sends.
     fn is_sound(&self) -> bool {
         let amount = |number: f32| number.is_finite() && number >= 0.0;
         let terms = |terms: &LimitTerms| amount(terms.rate) && terms.rate > 0.0 && terms.burst.is_finite() && terms.burst >= 1.0;

@@ -33,7 +33,7 @@ pub enum LoadMessage {
 #[derive(Clone, PartialEq, Eq, Debug, Default, bincode::Encode, bincode::Decode)]
 pub struct LoadReport {
     pub service: u64,
-    /// The time that the counts cover, in microseconds.
+    /// The time that the load report's request counts cover, in microseconds.
     pub span: u32,
     /// Requests that wait for the head of a response now.
     pub in_flight: u32,
@@ -51,7 +51,7 @@ pub struct LoadReport {
     pub routes: Vec<RouteTimes>,
 }
 
-/// The number and the total latency of one route's requests, of those whose time counts as the service's latency.
+/// The count and total latency of one route's requests. Only requests that count towards the service's latency are included.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bincode::Encode, bincode::Decode)]
 pub struct RouteTimes {
     pub route: u64,
@@ -70,7 +70,8 @@ pub struct LoadDecision {
     /// The service's current requests per second. `usual_rate` is the same under normal load.
     pub rate: f32,
     pub usual_rate: f32,
-    /// The number of all requests in flight at the service. `standing` is that of requests whose time does not count, such as long polls.
+    /// The number of all requests in flight at the service. `standing` is that of requests that do not count towards its latency, such as
+    /// long polls.
     pub in_flight: f32,
     pub standing: f32,
     /// The service's recent mean time to a response head, in seconds. `usual_latency` is that of the same requests under normal load.
@@ -92,7 +93,8 @@ pub struct LoadLimit {
     pub refused: f32,
     /// The importance class at which load shedding cuts off: requests of lower classes are refused, and those of higher ones pass.
     pub class: u8,
-    /// For each cohort of callers, the fraction of its requests of importance `class` that pass, in parts of `u16::MAX`.
+    /// For each cohort (hash bucket) of callers, the fraction of its requests of importance `class` that load shedding lets pass, where
+    /// `u16::MAX` means all.
     pub passing: Vec<u16>,
 }
 
@@ -119,7 +121,7 @@ impl LoadMessage {
     }
 }
 
-/// Divides items into lists that fit a message. `size` is the length of an item's own lists.
+/// Splits load reports or decisions into batches that each fit one message. `size` returns the length of the lists within an item.
 fn batches<T>(items: Vec<T>, size: impl Fn(&T) -> usize) -> impl Iterator<Item = Vec<T>> {
     let mut items = items.into_iter().peekable();
     std::iter::from_fn(move || {

@@ -48,14 +48,16 @@ pub struct PlaceReport {
     pub limit: u32,
     /// The number of the node's requests in flight for this key of the concurrency limit.
     pub held: u32,
-    /// The number of requests in flight that are likely to be in flight still when other nodes learn of them.
+    /// The number of the node's requests in flight under the concurrency limit that will likely still be running when other nodes learn of
+    /// them.
     pub lasting: u32,
     /// The most slots of the concurrency limit that the node could have used lately.
     pub wanted: u32,
     /// The number of requests that the node has admitted since its previous report.
     pub admitted: u32,
     pub refused: u32,
-    /// The share of the concurrency limit that is in force at the node. Its number is 0 if it came from another owner of the key.
+    /// The share of the concurrency limit that is in force at the node. Its number is 0 if it came from another coordinating node (owner)
+    /// of the key.
     pub grant: PlaceGrant,
 }
 
@@ -64,7 +66,7 @@ pub struct PlaceReport {
 pub struct PlaceGrant {
     /// The node's share of the concurrency limit: it admits a request while it has fewer than this in flight.
     pub share: u32,
-    /// Identifies this grant of a concurrency share. It changes whenever the share rises.
+    /// Identifies this grant of a node's share of a concurrency limit. It changes whenever the share rises.
     pub number: u32,
     /// Whether the slots of the concurrency limit are divided among the nodes, so that no other node may use this share.
     pub is_divided: bool,

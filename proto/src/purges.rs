@@ -33,9 +33,9 @@ pub enum PurgeMessage {
 pub struct PurgeBatch {
     pub log: u64,
     pub first: u64,
-    /// Whether the sender has forgotten the purges before `first`.
+    /// Whether the sender has forgotten the cache purges before number `first`.
     pub is_oldest: bool,
-    /// How long ago the log's last purge was made, in seconds.
+    /// How long ago the last cache purge in this purge log was made, in seconds.
     pub idle: u32,
     pub purges: Vec<Purge>,
 }

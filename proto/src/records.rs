@@ -1,23 +1,24 @@
-//! Batches of records, as they are sent and stored: each record follows its length, in four bytes, little-endian.
+//! Batches of replicated records, such as clients and API keys, as they are sent and stored: each record follows its length, in four bytes,
+//! little-endian.
 
 use crate::{Record, codec::at_most};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
-/// The longest record in bytes.
+/// The size limit of an encoded replicated record, such as a client or an API key, in bytes.
 pub const BYTES_MAX: usize = 16 << 10;
 
-/// The maximum number of groups in a record.
+/// The most field groups in a replicated record, such as an API key. Each group is replaced as a whole, and the later write wins.
 pub const GROUPS_MAX: usize = 16;
 
 const LENGTH: usize = 4;
 
-/// The bytes are not a valid record.
+/// The bytes are not a valid replicated record, such as a client or an API key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MalformedRecord;
 
-/// Decodes one record. The groups are counted before they are decoded, so that a record takes little more memory than
-/// its bytes.
+/// Decodes one replicated record. Its field groups are counted before they are decoded, so that a record takes little more memory than its
+/// bytes.
 pub fn read(bytes: &[u8]) -> Result<Record, MalformedRecord> {
     if bytes.len() > BYTES_MAX {
         return Err(MalformedRecord);
@@ -26,7 +27,7 @@ pub fn read(bytes: &[u8]) -> Result<Record, MalformedRecord> {
     Record::decode(bytes).map_err(|_| MalformedRecord)
 }
 
-/// The number of bytes that a record takes in a batch.
+/// The number of bytes that a replicated record takes in a batch, including its length prefix.
 pub fn size_in_batch(record: &[u8]) -> usize {
     LENGTH + record.len()
 }
@@ -40,7 +41,7 @@ pub fn write_batch<'a>(records: impl IntoIterator<Item = &'a Bytes>) -> Bytes {
     into.freeze()
 }
 
-/// Decodes the records of a batch one after the other. Ends at the first record that is cut off.
+/// Decodes the replicated records of a batch one after the other. Ends at the first record that is cut off.
 pub fn read_batch(batch: &[u8]) -> impl Iterator<Item = Result<Record, MalformedRecord>> {
     let mut rest = Some(batch);
     std::iter::from_fn(move || {

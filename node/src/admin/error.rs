@@ -82,7 +82,7 @@ pub(super) enum AdminError {
     ActorNotRunning {
         id: String,
         state: &'static str,
-        /// The highest ancestor that is not running either.
+        /// The actor's highest ancestor in the supervision tree that is not running either.
         above: Option<StoppedAncestor>,
     },
     NoCluster,

@@ -14,7 +14,7 @@ impl EntityTag {
         Self(format!("\"{hash:032x}\""))
     }
 
-    /// Creates an `ETag` from an id in digits that the content already has.
+    /// Creates an `ETag` from an id in digits that the content already has, such as a configuration revision, instead of hashing it.
     pub(super) fn named(name: &str) -> Self {
         Self(format!("\"{name}\""))
     }

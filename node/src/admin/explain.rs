@@ -86,7 +86,7 @@ pub(crate) fn explain(node: &Node, request: &ExplainRequest) -> Result<Explanati
     context.explain(request)
 }
 
-/// The parts of a node that an explanation needs.
+/// The parts of a node that `shoal explain` needs to tell how a request would be handled.
 pub(crate) struct ExplainContext<'a> {
     pub(crate) world: &'a dyn World,
     pub(crate) snapshot: &'a Snapshot,

@@ -183,7 +183,7 @@ pub async fn send_verdict(stream: &mut (impl AsyncWrite + Unpin), verified: Resu
     tls::send_verdict(stream, &verified).await
 }
 
-/// Returns the status of the response to a question of a peer; `None` if the response needs to wait for something.
+/// Returns the status of the response to another node's admin API request; `None` if the response needs to wait for something.
 pub fn peer_page_status(path: &str, query: &str, now: Instant) -> Option<u16> {
     let response = members::handle_peer_request(path, query, &EmptyBackend, now, "fuzzed");
     response.rest.is_none().then(|| response.first.status().as_u16())

@@ -33,7 +33,7 @@ use worst_case::ClusterSize;
 /// A rate limit key that was reset on this node, and has yet to be reset on the other members or in Redis.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct PendingKeyReset {
-    /// The key and its window, if the limit is counted together with the other members.
+    /// The limit key that was reset and the start of its window, if the limit is counted together with the other cluster members.
     shared: Option<(LimitKey, WindowStart)>,
     /// The limit's name and the key's hash, if the limit is counted in the store of `[redis]`.
     stored: Option<(String, KeyHash)>,
@@ -132,8 +132,8 @@ fn refused(node: &Node, limit: &str, count: usize, now: Instant) -> Option<Vec<R
 }
 
 impl PendingKeyReset {
-    /// Resets the key on the other nodes and in the store. The result names the nodes that did not confirm; they apply the reset once they are
-    /// reachable again.
+    /// Resets the rate limit key on the other nodes and in Redis. The result names the nodes that did not confirm; they apply the reset
+    /// once they are reachable again.
     pub(super) async fn notify_others(self, node: &Arc<Node>) -> LimitKeyReset {
         let unheard = match (self.shared, &node.cluster_node) {
             (Some((subject, opening)), Some(part)) => part.reset_key(subject, opening).await,
@@ -169,7 +169,7 @@ pub(super) fn reset(node: &Node, limit: &str, values: &[String], now: Instant) -
     })
 }
 
-/// The values for the audit log, without headers and cookies, which may be secrets.
+/// Returns the values of a rate limit key for the audit log. Headers and cookies are redacted, because they may be secrets.
 fn redacted_key(parts: &[KeyPart], values: &[String]) -> Vec<String> {
     let secret = |part: &KeyPart| matches!(part, KeyPart::Header(_) | KeyPart::Cookie(_));
     parts.iter().zip(values).map(|(part, value)| if secret(part) { "[redacted]".into() } else { value.clone() }).collect()
@@ -275,7 +275,7 @@ fn descriptor_key(limit: &EnvoyLimit, values: &[String]) -> Result<KeyHash, Stri
     }
 }
 
-/// The hash under which the limit counts these values, one for each part of its key.
+/// Returns the hash that identifies a rate limit key. `values` has one value for each part of the key, such as a client IP.
 fn key(snapshot: &Snapshot, live: &LiveLimit, values: &[String]) -> Result<KeyHash, String> {
     if let Some(limit) = for_envoy(snapshot, live) {
         return descriptor_key(limit, values);

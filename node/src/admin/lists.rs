@@ -36,7 +36,8 @@ impl AdminRequest<'_> {
         Ok(self.counted_page(part, &page, &filter))
     }
 
-    /// One page of a list that can be searched. `part` has one more item than the page if there is a next one.
+    /// Replies with one page of a searchable list, and the number of all matches. `part` has one more item than the page if there is a next
+    /// one.
     pub(super) fn counted_page<T: Serialize>(&self, part: ListPart<T>, page: &PageRequest, filter: &ListFilter) -> Reply<Page<T>> {
         let ListPart { mut items, count } = part;
         let more = items.len() > page.limit;

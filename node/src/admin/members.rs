@@ -1,6 +1,7 @@
-//! Pages for the cluster: its members, which member sees which, and the pages of every member through any node.
+//! Admin API handlers for the cluster: its members, which member sees which, and access to every member's admin API through any node.
 //!
-//! Other members fetch pages of this node through [`handle_peer_request`]: they have authenticated with their certificate and may only read.
+//! Other members request admin API paths of this node through [`handle_peer_request`]: they have authenticated with their certificate and
+//! may only read.
 
 use super::{
     AdminBackend, AdminBody, AdminError, AdminRequest, AdminResult, Reply, page_match::AdminTarget, pages::fields_of, query::AdminQuery,

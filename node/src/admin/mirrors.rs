@@ -1,4 +1,4 @@
-//! Pages for mirrors: what has become of their copies, and where their answers differ.
+//! Admin API handlers for traffic mirroring: the outcomes of mirrored requests, and where their responses differ from the original ones.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, query, reply::read_pages};
 use crate::node::Node;

@@ -58,7 +58,7 @@ pub fn document() -> Value {
     })
 }
 
-/// Collects the schemas of the types that operations name.
+/// Collects the schemas of the admin API's request and response types for its OpenAPI document.
 struct Types {
     of_requests: SchemaGenerator,
     of_replies: SchemaGenerator,

@@ -12,12 +12,13 @@ use std::{
 const BURST: u32 = 1_000;
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// For each operator, the time until which the earlier changes count. Operators without recent changes are removed.
+/// The rate limiter for changes through the admin API. For each operator, it holds the time until which earlier changes count against the
+/// limit. Operators without recent changes are removed.
 #[derive(Debug, Default)]
 pub(super) struct OperatorThrottle(BTreeMap<Arc<str>, Instant>);
 
 impl OperatorThrottle {
-    /// Counts one change, or returns how long to wait.
+    /// Counts one admin API change against the operator's rate limit, or returns how long to wait if the limit is reached.
     pub(super) fn take(&mut self, who: &Arc<str>, now: Instant) -> Option<Duration> {
         self.0.retain(|_, until| *until > now);
         let until = self.0.get(who).copied().unwrap_or(now) + INTERVAL;

@@ -1,4 +1,4 @@
-//! Finds the page that a path names.
+//! Matches a request's path against the path templates of the admin API.
 //!
 //! The path is split into segments before they are decoded, because ids of routes and actors may contain a slash, which is sent as `%2F`.
 

@@ -51,13 +51,13 @@ pub(super) enum PageScope {
     Browser,
     /// An admin API path that reports on this node alone. Other members may request it.
     Node,
-    /// Like `Node`, but made for other members only: the OpenAPI document leaves it out.
+    /// An admin API path that reports on this node alone, and is meant only for other cluster members. The OpenAPI document leaves it out.
     Internal,
     /// An admin API path whose handler queries other members, so they may not request it in turn.
     Cluster,
 }
 
-/// What methods other than GET and HEAD change.
+/// The kind of state that a request to an admin API path changes, if its method is not GET or HEAD.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum PageChanges {
     Nothing,
@@ -77,7 +77,7 @@ pub(super) enum BodyKind {
     Folder,
 }
 
-/// One method of a page.
+/// One HTTP method of an admin API path, with its handler and its OpenAPI description.
 pub(super) struct AdminOperation {
     pub(super) method: Method,
     pub(super) handler: Box<UntypedHandler>,
@@ -205,7 +205,7 @@ const NODE: AdminPage = AdminPage {
 };
 const HEALTH: AdminPage = AdminPage { scope: PageScope::Health, ..NODE };
 const CLUSTER: AdminPage = AdminPage { scope: PageScope::Cluster, ..NODE };
-/// The template for pages that change documents. Their handlers confine a `config-admin` to its own documents.
+/// The defaults for admin API paths that change configuration documents. Their handlers confine a `config-admin` to its own documents.
 const OF_DOCUMENTS: AdminPage = AdminPage { write_roles: &[AdminRole::Operator, AdminRole::ConfigAdmin], ..CLUSTER };
 const CLIENTS: AdminPage = AdminPage {
     read_roles: &[AdminRole::Viewer, AdminRole::ClientAdmin],
@@ -216,7 +216,7 @@ const CLIENTS: AdminPage = AdminPage {
 const ADMINS: AdminPage = AdminPage { read_roles: &[AdminRole::Admin], write_roles: &[AdminRole::Admin], ..NODE };
 const TOKENS: AdminPage = AdminPage { changes: PageChanges::Records, ..ADMINS };
 
-/// Leaks a page's operations to make them static. The table is built once, and lasts as long as the process.
+/// Leaks the operations of an admin API path to make them static. The table of paths is built once, and lasts as long as the process.
 fn operations<const COUNT: usize>(all: [AdminOperation; COUNT]) -> &'static [AdminOperation] {
     Box::leak(Box::new(all))
 }

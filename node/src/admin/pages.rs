@@ -1,4 +1,4 @@
-//! Handlers of the pages about the configuration and the metrics, and what all handlers need to read bodies and write responses.
+//! Admin API handlers for the configuration and the metrics, and what all handlers need to read bodies and write responses.
 
 use super::{AdminBody, AdminError, AdminRequest, AdminResult, BODY_MAX, EntityTag, Reply, explain::Explanation, metrics};
 use crate::node::Node;
@@ -42,7 +42,7 @@ impl AdminRequest<'_> {
         Ok(Reply::json(&explanation))
     }
 
-    /// Reads the body as the type that the page's table names.
+    /// Deserializes the JSON request body into the type that the admin API's table of paths declares for the operation.
     pub(super) fn body<T: DeserializeOwned>(&self) -> Result<T, AdminError> {
         let json = self.json()?;
         // serde would take the items of a list for the fields.
@@ -99,7 +99,8 @@ impl AdminRequest<'_> {
     }
 }
 
-/// Reads a body for which `expected` says more than the message of serde would. What is no object has no fields.
+/// Deserializes a JSON request body, with `expected` as the error message because it says more than serde's. A body that is not an object
+/// is read as an empty one.
 pub(super) fn fields_of<T: DeserializeOwned>(body: Value, expected: &str) -> Result<T, AdminError> {
     let body = if body.is_object() { body } else { Value::Object(Map::new()) };
     serde_json::from_value(body).map_err(|_| AdminError::InvalidBody { detail: expected.into() })

@@ -1,4 +1,4 @@
-//! Asks all parts of the node for their problems, and shows the list: as pages, as events and as a metric.
+//! Asks all parts of the node for their health problems, and shows the list: in the admin API, as events and as a metric.
 //!
 //! Each part raises its problems in its `report_problems`, and `merge.rs` combines the lists of all members.
 
@@ -32,7 +32,8 @@ use std::{
 /// event.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The fill ratio at which the records count as nearly full. The alert `ShoalRecordsNearlyFull` uses the same.
+/// The fill ratio at which the store of replicated records, such as API keys, counts as nearly full. The alert `ShoalRecordsNearlyFull`
+/// uses the same.
 const RECORDS_FILL_MAX: f64 = 0.8;
 
 impl AdminRequest<'_> {

@@ -22,7 +22,7 @@ pub(super) struct PageRequest {
     pub(super) after: Option<String>,
 }
 
-/// Which members have to hold a change before the response, and how long that may take.
+/// Which cluster members a change must have been replicated to before the admin API responds, and how long it waits for that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ReplicationWait {
     /// Only the members of this region, not the whole cluster.
@@ -33,12 +33,12 @@ pub(super) struct ReplicationWait {
 /// Which actors a request asks for.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct ActorFilter {
-    /// Steps below the root, or below `under`.
+    /// How many levels of the supervision tree to list below the root, or below the actor `under`.
     pub(super) depth: Option<usize>,
-    /// This actor and all below it.
+    /// Selects only this actor and its descendants in the supervision tree.
     pub(super) under: Option<String>,
     pub(super) kind: Option<String>,
-    /// The parameters as they were sent, for the link to the next page.
+    /// The query parameters as they were sent, for the link to the next page of results.
     pub(super) written: String,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct KeyFilter {
     pub(super) client: Option<String>,
     /// Only keys that were imported under this name.
     pub(super) source: Option<String>,
-    /// The parameters as they were sent, for the link to the next page.
+    /// The query parameters as they were sent, for the link to the next page of results.
     pub(super) written: String,
 }
 
@@ -59,7 +59,7 @@ pub struct ListFilter {
     pub(super) search: Option<String>,
     /// Only routes that forward to this service.
     pub(super) service: Option<String>,
-    /// The parameters as they were sent, for the link to the next page.
+    /// The query parameters as they were sent, for the link to the next page of results.
     pub(super) written: String,
 }
 
@@ -224,7 +224,7 @@ impl<'a> AdminQuery<'a> {
         Ok(filter)
     }
 
-    /// The value of `top`, at most `most`.
+    /// Parses a query whose only parameter is `top`, a number of items from 1 to `most`.
     pub(super) fn top(self, most: usize) -> Result<usize, AdminError> {
         let mut count = None;
         for (name, value) in self.pairs() {

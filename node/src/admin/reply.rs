@@ -1,4 +1,4 @@
-//! What a handler returns: content of the type that the OpenAPI document names for its operation, at once or after a wait.
+//! What an admin API handler returns: content of the type that the OpenAPI document names for its operation, at once or after a wait.
 
 use super::{AdminError, NodeBackend, pages::json_response_of, query::PageRequest, server::serve_peer_page};
 use crate::node::Node;
@@ -20,7 +20,7 @@ pub(super) struct Reply<T> {
 
 /// An admin API reply without its body's Rust type: an immediate response, and optionally async work that replaces it.
 pub(crate) struct AdminResponse {
-    /// The immediate response. If there is a `rest`, only the audit log reads this.
+    /// The admin handler's immediate response. If asynchronous work (`rest`) replaces it, only the audit log reads this.
     pub(super) first: Response<Bytes>,
     pub(super) rest: Option<Box<Rest>>,
 }
@@ -72,7 +72,8 @@ impl<T> Reply<T> {
         Self::prepared(Response::default()).then(rest)
     }
 
-    /// Like `after`, for a change that is already made. The audit log gets this reply, and the caller gets that of `rest`.
+    /// Adds asynchronous work to the reply for a change that is already made. The audit log gets this reply, and the caller gets the one
+    /// that `rest` computes, as with `after`.
     pub(super) fn then<F>(mut self, rest: impl FnOnce(Waiting) -> F + Send + 'static) -> Self
     where
         F: Future<Output = AdminResult<T>> + Send + 'static,
@@ -81,7 +82,7 @@ impl<T> Reply<T> {
         self
     }
 
-    /// Asks every member for a page, and makes one reply of the answers.
+    /// Requests an admin API path from every cluster member, and merges the responses into one reply.
     pub(super) fn of_all_members(
         path: impl Into<String>,
         query: String,

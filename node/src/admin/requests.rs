@@ -1,4 +1,4 @@
-//! Pages for recent requests: those that this node remembers, and those of all members.
+//! Admin API handlers for recent requests: those that this node remembers, and those of all members.
 
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
 use crate::admin::request_story;
@@ -16,9 +16,9 @@ pub(crate) struct RequestFilter {
     /// A status or a class of statuses, such as `502` or `5xx`.
     pub status: Option<String>,
     pub client: Option<String>,
-    /// The endpoint of any attempt.
+    /// Selects requests of which any attempt went to this upstream endpoint.
     pub endpoint: Option<String>,
-    /// The code of the response, or the outcome of any attempt.
+    /// Selects requests whose response has this error code, or of which any upstream attempt had this outcome.
     pub reason: Option<String>,
     /// `failed`, `refused`, `slow`, `retried` or `sampled`, or several of them with commas between.
     pub kind: Option<String>,
@@ -96,7 +96,8 @@ fn newest_first(mut records: Vec<RecentRequest>, limit: usize) -> Vec<RecentRequ
     records
 }
 
-/// The requests of all members in one list, with the members that did not answer. With `stories`, each has its story in words.
+/// Merges the recent requests of all members into one list, and names the members that did not answer. With `stories`, each request gets a
+/// description of what happened to it.
 fn merge(answers: Vec<MemberAnswer>, limit: usize, stories: bool) -> ClusterRequests {
     let (pages, silent) = read_pages::<FoundRequests>(answers);
     let oldest = pages.iter().filter_map(|(_, page)| page.oldest.clone()).min();

@@ -40,8 +40,8 @@ impl Operator {
         Self { name, roles, documents: None, user: None }
     }
 
-    /// An operator whose rights add up from several grants, each with its roles and the documents that confine them. Only a grant that
-    /// itself allows all documents lifts the confinement of another.
+    /// Creates an operator with the combined rights of several grants. Each grant has admin roles, and may be restricted to certain
+    /// configuration documents. Only a grant that itself allows all documents lifts another's restriction.
     fn with_grants<'a>(name: Arc<str>, grants: impl IntoIterator<Item = (&'a [AdminRole], Option<&'a [Arc<str>]>)>) -> Self {
         let mut roles = Vec::new();
         let mut patterns = Vec::new();

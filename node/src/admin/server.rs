@@ -175,7 +175,7 @@ impl AdminPages for NodeBackend {
     }
 }
 
-/// Serves a page of this node to another member.
+/// Handles another cluster member's request to this node's admin API.
 pub(super) fn serve_peer_page(waiting: Waiting, path: String, query: String) -> BoxFuture<'static, Response<Bytes>> {
     Box::pin(async move {
         let Waiting { backend, request_id } = waiting.clone();

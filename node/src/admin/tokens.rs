@@ -1,4 +1,4 @@
-//! Pages for the tokens of operators and for the audit log.
+//! Admin API handlers for the tokens of operators and for the audit log.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, clients::cut_to_page, reply::page_and_link};
 use api::{
@@ -43,7 +43,8 @@ impl AdminRequest<'_> {
     }
 }
 
-/// Checks the name, the roles and the documents of a new token, with messages that say more than serde's. Returns the documents.
+/// Checks the name, the roles and the permitted configuration documents of a new admin token, with messages that say more than serde's.
+/// Returns the documents.
 fn check_new_token(question: &Value) -> Result<Option<Vec<Arc<str>>>, String> {
     if !question.is_object() {
         return Err("the body is an object with a `name` and `roles`".into());

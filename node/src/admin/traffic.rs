@@ -1,4 +1,4 @@
-//! The page for traffic by route, and pages that have the answers of all members side by side.
+//! Admin API handlers for traffic statistics by route, and for paths that return the responses of all cluster members side by side.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, reply::by_member};
 use crate::node::Node;
@@ -14,7 +14,7 @@ use data_plane::{
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
-/// The row for `/auth` and `/ratelimit/status`. No route can have this id.
+/// The route id under which traffic statistics list the built-in paths `/auth` and `/ratelimit/status`. No route can have this id.
 const OWN_PAGES: &str = "(own pages)";
 
 fn node_traffic(node: &Node) -> NodeTraffic {

@@ -26,7 +26,7 @@ pub(crate) struct UsageQuestion {
     parameters: QueryParameters,
     cursor: Option<String>,
     format: Option<String>,
-    /// The query without the cursor.
+    /// The query string without the pagination cursor.
     written: String,
 }
 

@@ -1,4 +1,4 @@
-//! Pages for APIs with several versions: who still calls which.
+//! Admin API handlers that report which clients still call which version of an API.
 
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
 use crate::node::Node;

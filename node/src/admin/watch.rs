@@ -1,4 +1,4 @@
-//! Looks once a second at what actors and requests have published, and adds an event for what has changed.
+//! Polls the state that background tasks and requests publish once a second, and adds changes to the node's event log.
 
 pub(crate) mod actor_watch;
 pub(crate) mod certificate_watch;
@@ -34,7 +34,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Certificates, and which member sees which, are checked once in this many rounds of the node's watch loop.
 const SLOW_ROUNDS: u64 = 5;
 
-/// The most restarted actors that get an event of their own in one round. Further ones are only counted.
+/// The most restarted actors that get an event of their own in one round of the node's periodic checks. Further ones are only counted.
 const ACTORS_MAX: usize = 5;
 
 /// The parts of a node that are watched for changes, and the log that gets the events.

@@ -411,7 +411,7 @@ pub(super) fn percent_encoded(word: &str) -> String {
 pub(super) enum CertificateTrust<'a> {
     /// Certificates signed by a CA in this file, or by a CA that the system trusts if there is no file.
     Authorities(Option<&'a Path>),
-    /// Any certificate. Only for processes on this machine, and only for requests without secrets.
+    /// Accepts any TLS server certificate. Only for processes on this machine, and only for requests without secrets.
     Local,
 }
 

@@ -31,7 +31,7 @@ const LIFE_MIN: Duration = Duration::from_secs(10);
 /// The shortest validity of a join token. Less is not enough to copy a token and start a node with it.
 const EXPIRES_MIN: Duration = Duration::from_secs(1);
 
-/// How many times the store is tried while a running node finishes its own write.
+/// How many times a command tries to open the node's on-disk state while a running node finishes its own write.
 const RETRIES: u32 = 50;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -1,4 +1,4 @@
-//! What commands share that read a page which one node has put together from the answers of all members.
+//! Helpers for commands that read an admin API response which one node has merged from the responses of all cluster members.
 
 use super::{
     CliError, Terminal,

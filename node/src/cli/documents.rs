@@ -172,7 +172,7 @@ impl DraftArgs {
 }
 
 impl ApplyArgs {
-    /// Makes a change with the options of `shoal apply`. `expected` has the revision that each document must be at.
+    /// Makes a configuration change with the options of `shoal apply`. `expected` has the revision that each document must be at.
     fn make(
         &self,
         target: Target,
@@ -263,7 +263,7 @@ struct Change {
     accepts_refusals: bool,
 }
 
-/// What a change applies, removes or rolls back. Each `String` is the name of a document.
+/// What a configuration change applies, removes or rolls back. Each `String` is the name of a configuration document.
 enum Target {
     Document(String, DocumentFiles),
     Removal(String),

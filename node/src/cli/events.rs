@@ -30,7 +30,8 @@ const SETTLED_MS: u64 = 2_000;
 /// The query that `--follow` repeats. Some events, such as that a limit no longer refuses, are found only a minute after they happened.
 const FOLLOWED: &str = "since=3m&limit=500";
 
-/// How many shown reports `--follow` remembers: more than there can be within the time that it asks for.
+/// How many printed event reports `shoal events --follow` remembers to avoid duplicates: more than there can be in the period that it
+/// queries.
 const SHOWN_MAX: usize = 100_000;
 
 /// The smallest clock correction or uncertainty, in milliseconds, that is reported.

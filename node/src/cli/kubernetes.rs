@@ -276,7 +276,7 @@ fn unusable(name: &str, why: &str) -> CliError {
     }
 }
 
-/// Says what has become of each Secret: as text at once, or as JSON at the end.
+/// Reports what `shoal kubernetes` has done with each Kubernetes Secret: as text at once, or as JSON at the end.
 struct SecretReport<'a> {
     output: OutputFormat,
     out: &'a mut (dyn Write + Send),

@@ -77,7 +77,7 @@ enum Verb {
 #[serde(untagged)]
 enum MemberLimits {
     Page(Page<LimitReport>),
-    /// An error, which `-o json` shows as it is.
+    /// An error in place of a member's list of limits. `-o json` prints it unchanged.
     Other(Value),
 }
 

@@ -1,4 +1,4 @@
-//! Lets a command select and sort the items of a list, while each keeps the JSON as which it has come.
+//! Lets a command filter and sort a list from the admin API, while each item keeps its original JSON.
 
 use super::admin_client::Received;
 use serde_json::Value;

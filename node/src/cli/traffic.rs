@@ -23,7 +23,7 @@ pub(super) struct Args {
     output: OutputFormat,
 }
 
-/// What a route has answered between two samples, at all nodes together.
+/// A route's request rate, statuses and latencies between two readings of its counters, summed over all nodes.
 #[derive(Clone, PartialEq, Debug, Default)]
 struct RouteTraffic {
     per_second: f64,

@@ -37,7 +37,7 @@ const UPTAKE_WAIT: Duration = Duration::from_secs(5);
 
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Marks the documents of a request as being changed through this node.
+/// A guard that marks the configuration documents of a change request as being changed through this node.
 struct Claim(Arc<Documents>, Arc<ChangeRequest>);
 
 impl Drop for Claim {
@@ -48,8 +48,8 @@ impl Drop for Claim {
 }
 
 impl Documents {
-    /// Checks, tries and stores a change of documents, and returns its report. If the caller stops waiting, the trial ends with its lease
-    /// and nothing is changed; `stored` is called once it is too late for that.
+    /// Validates a configuration change, runs its canary trial, stores it, and returns its report. If the caller stops waiting, the trial
+    /// ends when its lease expires and nothing is changed; `stored` is called once it is too late for that.
     pub(crate) async fn change(
         self: &Arc<Self>,
         request: ChangeRequest,
@@ -152,8 +152,8 @@ impl Documents {
         Ok(report)
     }
 
-    /// Marks the request's documents as being changed. Waits for a running change with the same content, and fails for one with other
-    /// content.
+    /// Marks the request's configuration documents as being changed. Waits for a running change with the same content, and fails for one
+    /// with other content.
     async fn claim(self: &Arc<Self>, request: &Arc<ChangeRequest>) -> Result<Claim, ChangeError> {
         loop {
             let ended = self.change_ended.notified();
@@ -250,7 +250,8 @@ impl Documents {
         Ok(silent)
     }
 
-    /// Has one member prepare a change. A document that no member can serve is not stored, whichever members are skipped.
+    /// Has one member confirm that it can load a configuration change. A document that no member can serve is not stored, whichever members
+    /// are skipped.
     async fn prepare_at_one(self: &Arc<Self>, members: &[Participant], head: &Head) -> Result<(), ChangeError> {
         let mut refusals = Vec::new();
         for member in members.iter().filter(|member| member.status.follows) {
@@ -263,7 +264,8 @@ impl Documents {
         if refusals.is_empty() { Ok(()) } else { Err(ChangeError::Members(refusals)) }
     }
 
-    /// Stores a change at this node. Its blobs reach the disk before the records that name them, and the records are written together.
+    /// Stores a configuration change at this node. Its contents (blobs) reach the disk before the replicated records that refer to them,
+    /// and those records are written together.
     async fn store_change(self: &Arc<Self>, change: &Change) -> Result<(), ChangeError> {
         let id = change.lead().id;
         self.offload(move |it| it.library.keep(id)).await;
@@ -296,7 +298,8 @@ impl Documents {
         Ok(())
     }
 
-    /// Adds to the report which members serve the change, and what has become of it if another one was made at the same time.
+    /// Adds to the report of a configuration change which members serve it, and what has become of it if another one was made at the same
+    /// time.
     async fn add_uptake(self: &Arc<Self>, report: &mut ChangeReport, change: &Change, survey: Survey, skipped: Vec<MemberNote>) {
         let head = change.lead();
         let begun = self.world.now();
@@ -349,7 +352,7 @@ impl Documents {
     }
 }
 
-/// Lists the members that hold back some of the stored configuration, against which a proposed change is compared.
+/// Lists the members that do not serve all of the stored configuration, against which a proposed change is compared.
 fn holding(survey: &Survey) -> Vec<MemberDocuments> {
     survey.present.iter().filter(|member| member.status.hold.is_some()).map(member_report).collect()
 }

@@ -1,4 +1,4 @@
-//! A change that an operator asks for, and the reasons for which it is refused.
+//! A configuration change that an operator asks for, and the reasons for which it is refused.
 
 use super::{composer::Unusable, members::MemberNote};
 use cluster::documents::BlobId;
@@ -9,12 +9,13 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 pub(crate) struct ChangeRequest {
     /// The edits by document name: at least one. Together they are one change.
     pub(crate) edits: BTreeMap<Arc<str>, DocumentEdit>,
-    /// The document that the operator has named. `None` for a directory, in which a document that is served already needs no right and
-    /// meets every expectation.
+    /// The configuration document that the operator has named. `None` if a directory is applied; its unchanged documents need no permission
+    /// and pass every check of the expected revision.
     pub(crate) named: Option<Arc<str>>,
-    /// The documents of a directory that are left out of `edits` because they are served already.
+    /// The configuration documents of an applied directory that are left out of `edits` because they are served already.
     pub(crate) unchanged: Vec<Arc<str>>,
-    /// Whether all documents of an applied directory are served already. One is in `edits` only so that there is a change to report on.
+    /// Whether all configuration documents of an applied directory are served already. One is in `edits` only so that there is a change to
+    /// report on.
     pub(crate) is_served_already: bool,
     pub(crate) author: Arc<str>,
     pub(crate) message: String,
@@ -31,9 +32,11 @@ pub(crate) struct ChangeRequest {
     pub(crate) dry_run: bool,
     /// Whether a dry run asks what the change would do with recent requests.
     pub(crate) impact: bool,
-    /// Whether the document stands in for all of the node's files, in a dry run at a node that serves files.
+    /// Whether the configuration document replaces all of the node's configuration files, in a dry run at a node that is configured by
+    /// files.
     pub(crate) replaces_files: bool,
-    /// Whether this is the dry run of an operator who may not apply the change, and so must not learn the values that it names.
+    /// Whether this is the dry run of an operator who may not apply the configuration change, and so must not learn the values that it
+    /// refers to.
     pub(crate) is_of_viewer: bool,
 }
 
@@ -45,7 +48,7 @@ pub(crate) struct DocumentEdit {
 }
 
 impl ChangeRequest {
-    /// Adds an edit of `document` to the request, and makes that the document which the operator has named.
+    /// Adds an edit of a configuration document to the change request, and records that document as the one that the operator has named.
     pub(crate) fn of(mut self, document: &str, content: Option<Arc<DocumentContent>>, expected: Expectation) -> Self {
         self.edits.insert(document.into(), DocumentEdit { content, expected });
         Self { named: Some(document.into()), ..self }
@@ -70,22 +73,22 @@ impl ChangeRequest {
 pub(crate) enum Expectation {
     #[default]
     Any,
-    /// Exactly this revision. `None` expects a document that has never been served.
+    /// The configuration document must be at exactly this revision. `None` expects a document that has never been served.
     Revision(Option<BlobId>),
-    /// A revision that is no longer served.
+    /// The operator expects a revision of the configuration document that is no longer served.
     Replaced,
 }
 
-/// Why a change of documents was refused. In every case, nothing was changed.
+/// Why a change of configuration documents was refused. In every case, nothing was changed.
 #[derive(Clone, Debug)]
 pub(crate) enum ChangeError {
     Invalid(Vec<ConfigProblem>),
-    /// The document is valid by itself, but other documents need what the change removes.
+    /// The configuration document is valid by itself, but other documents need what the change removes.
     InUse(Vec<ConfigProblem>),
     Opens(Vec<Arc<str>>),
     Confined(String),
     LeavesNoRoute,
-    /// This document is not in the expected state.
+    /// This configuration document is not at the revision that the operator expects.
     Outdated(Arc<str>),
     Concurrent(String),
     TakenBack(MemberNote),

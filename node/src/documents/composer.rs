@@ -1,4 +1,5 @@
-//! Turns the changes in the library into a list of documents, and a list into a configuration. Every call may block.
+//! Merges the stored configuration changes into a list of configuration documents, and assembles such a list into a gateway configuration.
+//! Every call may block.
 
 use super::lock;
 use cluster::documents::{BlobId, Change, Contents, DocumentList, Head, Heads, Library, Merged, ServedVersion};
@@ -16,10 +17,11 @@ use std::{
 /// How long a configuration that was assembled for a change may be reused. The time is short because its secrets may change.
 pub(super) const ASSEMBLED_FRESH: Duration = Duration::from_secs(5);
 
-/// How many assembled configurations are kept. Changes overlap: one is stored while the next is judged, and a member on trial serves both.
+/// How many assembled configurations are cached. Changes overlap: one is stored while the next is evaluated, and a member in a canary trial
+/// serves both.
 const ASSEMBLED_KEPT: usize = 3;
 
-/// The prefix of the codes of problems in one value or table, which no other document can cause.
+/// The prefix of the codes of configuration errors within one value or TOML table, which no other configuration document can cause.
 const WITHIN_A_DOCUMENT: &str = "E1";
 
 /// A function that returns the path of the node's own configuration file, and a source with that file as it was loaded and the node's
@@ -30,23 +32,25 @@ pub(crate) struct Composer {
     pub(super) library: Arc<Library>,
     own_source: OwnSource,
     assembler: Mutex<DocumentAssembler>,
-    /// The last merged version, with the generation of the library that it was made from. Locked during a merge.
+    /// The last merged version of the cluster's configuration, with the generation of the document store that it was made from. Locked
+    /// during a merge.
     current: Mutex<Option<(u64, Arc<Version>)>>,
-    /// Recently assembled configurations with their contents and times, the latest first.
+    /// A cache of recently assembled configurations, each with its documents' contents and its time of assembly, the latest first.
     assembled: Mutex<Vec<(Contents, Instant, Assembled)>>,
-    /// The last configuration changes that passed validation, cached because those on trial are merged again whenever anything happens.
+    /// The last configuration changes that passed validation, cached because those in a canary trial are merged again whenever anything
+    /// happens.
     fitting: Mutex<Option<Addition>>,
-    /// For each document written by a restricted operator, the patterns of the documents that the operator may change. Cached with the
-    /// merged version that they were computed for.
+    /// For each configuration document written by a restricted operator, the name patterns of the documents that the operator may change.
+    /// Cached with the configuration version that they were computed for.
     confinements: Mutex<(Merged, Arc<Confinements>)>,
 }
 
-/// The builder of configurations from documents, with the documents that it was given last, because the next ones are nearly the same.
+/// Builds gateway configurations from configuration documents. It keeps its last input, because the next one is nearly the same.
 #[derive(Default)]
 struct DocumentAssembler {
     assembler: Assembler,
     contents: Contents,
-    /// The documents that the assembler was given last, sorted by name.
+    /// The configuration documents from which the last configuration was built, sorted by name.
     documents: Vec<Document>,
 }
 
@@ -60,7 +64,7 @@ struct Addition {
 /// One state of the cluster's configuration.
 #[derive(Debug)]
 pub(crate) struct Version {
-    /// The hash of this version's list of documents.
+    /// The hash of the list of documents that make up this version of the configuration.
     pub(crate) id: BlobId,
     pub(crate) merged: Merged,
     pub(crate) contents: Contents,
@@ -147,7 +151,7 @@ impl Composer {
         Arc::new(self.version(merged, similar, now))
     }
 
-    /// Returns the version for a list of documents that was served earlier.
+    /// Returns the configuration version for a list of configuration documents that was served earlier.
     pub(super) fn earlier(&self, list: DocumentList, now: Instant) -> Arc<Version> {
         Arc::new(self.version(Merged::of_list(list), None, now))
     }
@@ -193,12 +197,13 @@ impl Composer {
         }
     }
 
-    /// Checks documents against each other, without this node's file and secrets.
+    /// Validates configuration documents against each other, without this node's local configuration file and secrets.
     pub(super) fn check(&self, contents: &Contents, changed: &[Arc<str>]) -> Result<Assembled, Unusable> {
         assembled(self.with_documents(contents, |assembler, documents| assembler.check_change(documents, changed))?)
     }
 
-    /// Assembles the documents with the node's own file, from which `own` was read. Without `fallbacks`, each has to be served as it is.
+    /// Combines the configuration documents with the node's local configuration file, from which `own` was read. Without `fallbacks`, each
+    /// document has to be usable as it is.
     pub(super) fn assemble(
         &self,
         own: &GatewayConfig,
@@ -222,7 +227,8 @@ impl Composer {
         }
     }
 
-    /// Returns the documents that have to wait because the node cannot serve another document of the same change, each with the reason.
+    /// Returns the configuration documents that have to wait because the node cannot serve another document of the same change, each with
+    /// the reason.
     fn rest_of_held_sets(&self, gateway: &GatewayConfig, contents: &Contents, fallbacks: Fallbacks<'_>) -> Vec<(Arc<str>, String)> {
         let served = fallbacks.served;
         if gateway.held.is_empty() || served.carried.documents().is_empty() {
@@ -255,8 +261,8 @@ impl Composer {
         self.with_documents(contents, |assembler, documents| assembler.routes_take_node_values(documents, changed)).unwrap_or(false)
     }
 
-    /// For each document written by a restricted operator, returns the patterns of the documents that the operator may change. A document
-    /// whose revision has not arrived yet counts as restricted to itself.
+    /// For each configuration document written by a restricted operator, returns the name patterns of the documents that the operator may
+    /// change. A document whose revision has not arrived yet counts as restricted to itself.
     pub(super) fn confinements(&self, version: &Version) -> Arc<Confinements> {
         let merged = &version.merged;
         let patterns = |name: &Arc<str>| {
@@ -278,8 +284,8 @@ impl Composer {
         all.clone()
     }
 
-    /// Returns what the `current` configuration documents protect, if the node serves older ones. `reads_current` is false for a node that
-    /// may crash on reading them.
+    /// Returns the access restrictions of the `current` configuration documents, if the node serves older ones. `reads_current` is false
+    /// for a node that may crash on reading them.
     pub(super) fn newer_protection(&self, served: &GatewayConfig, current: &Contents, reads_current: bool) -> Option<Arc<NewerProtection>> {
         let content = |name: &str| self.library.content(*current.get(name)?);
         let names = current.names().into_iter().chain(served.carried.documents().iter().map(|document| &document.name)).cloned();
@@ -295,8 +301,8 @@ impl Composer {
         Some(Arc::new(read.flatten().unwrap_or_else(|| compare(&mut Assembler::default(), None))))
     }
 
-    /// As [`Composer::assemble`], with the node's file as it is served, but reuses a recent result: a change is checked, prepared and
-    /// served within moments.
+    /// Builds a configuration like [`Composer::assemble`], with the node's local file as it is served, but reuses a recent result: a change
+    /// is checked, prepared and served within moments.
     pub(super) fn assemble_once(&self, contents: &Contents, fallbacks: Fallbacks<'_>, now: Instant) -> Result<Assembled, Unusable> {
         let own = fallbacks.served;
         let is_same = |(of, at, it): &&(Contents, Instant, Assembled)| {
@@ -321,12 +327,12 @@ impl Composer {
         Ok(assembled)
     }
 
-    /// Drops the cached configurations, which frees the memory of drafts and makes the next assembly read secrets again.
+    /// Drops the cached configurations, which frees the memory of proposed ones and makes the next assembly read secrets again.
     pub(super) fn forget_assembled(&self) {
         let _earlier = std::mem::take(&mut *lock(&self.assembled));
     }
 
-    /// Frees the configurations that are too old to be used again.
+    /// Frees the cached configurations that are too old to be used again.
     pub(super) fn forget_stale(&self, now: Instant) {
         // Freed without the lock.
         let _stale: Vec<_> =

@@ -1,4 +1,4 @@
-//! Checks a change together with all other documents, and makes its revisions, which are not stored yet. Blocks.
+//! Validates a proposed change together with all other configuration documents, and creates its revisions without storing them. Blocks.
 
 use super::{
     ChangeError, ChangeRequest, Documents, Expectation,
@@ -23,7 +23,7 @@ pub(super) struct Draft {
     pub(super) gateways: [Arc<GatewayConfig>; 2],
     pub(super) diff: ConfigDiff,
     pub(super) warnings: Vec<ConfigProblem>,
-    /// Whether the documents have these contents already.
+    /// Whether the configuration documents already have the proposed contents.
     pub(super) is_same: bool,
     /// Why the change's author is not shown what it would do with recent requests. `None` if that may be shown.
     pub(super) unjudged: Option<String>,
@@ -43,8 +43,9 @@ impl From<LibraryFull> for ChangeError {
 }
 
 impl Documents {
-    /// Reduces a request to its real changes: ignores differences in line ends, and leaves out a directory's documents that are served as
-    /// they are. Refuses a directory that changes a document outside the operator's confinement.
+    /// Reduces a request to change configuration documents to its real edits: ignores differences in line ends, and leaves out a
+    /// directory's documents that are served as they are. Refuses a directory that changes a document for which the operator has no
+    /// permission.
     pub(super) fn narrowed(&self, mut request: ChangeRequest) -> Result<ChangeRequest, ChangeError> {
         let current = self.current();
         if !request.is_rollback {
@@ -125,7 +126,8 @@ impl Documents {
         Ok(Draft { change, base, gateways: [old, new.gateway], diff, warnings, is_same, unjudged })
     }
 
-    /// Returns the contents of all documents after the change. Checks the expected revisions, and adds the new contents to the library.
+    /// Returns the contents of all configuration documents after the change. Checks the expected revisions, and adds the new contents to
+    /// the node's document store.
     fn contents_after(&self, request: &ChangeRequest, base: &Version) -> Result<Contents, ChangeError> {
         let mut contents = base.contents.clone();
         for (name, edit) in &request.edits {

@@ -1,4 +1,5 @@
-//! The task that follows the changes of the cluster: fetches the blobs that records name, has the result served, and stores it.
+//! The task that follows the cluster's configuration changes: fetches the contents that replicated records refer to, makes the node serve
+//! the result, and stores it.
 
 use super::{ConfigurationHost, Documents, composer::ASSEMBLED_FRESH};
 use actors::runtime::background_task::BackgroundTask;
@@ -19,11 +20,13 @@ use tokio::time::{sleep, timeout};
 
 const TIDY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The shortest and longest wait until blobs that no peer had are requested again.
+/// The shortest wait until configuration blobs that no peer had are requested again.
 const FETCH_AGAIN_MIN: Duration = Duration::from_millis(100);
+/// The longest wait until configuration blobs that no peer had are requested again.
 const FETCH_AGAIN_MAX: Duration = Duration::from_secs(5);
 
-/// How many of the latest changes are tried when fetching a list of documents, in case no peer has the newest list.
+/// How many of the latest configuration changes are tried when fetching the list of configuration documents, in case no peer has the newest
+/// list.
 const LISTS_TRIED: usize = 3;
 
 pub(crate) struct Follower(pub(crate) Arc<Documents>);
@@ -84,7 +87,8 @@ impl Documents {
         self.node.records.unfollowed_changes(|it| self.library.with_heads(|heads| heads.has(&it.document, &it.node, it.stamp)))
     }
 
-    /// Fetches the blobs of changes from peers, and admits the changes to the library. `pending` has the latest first.
+    /// Fetches the contents of configuration changes from peers, and adds the changes to the node's document store. `pending` has the
+    /// latest first.
     async fn fetch_changes(self: &Arc<Self>, pending: &[ChangeRecord]) {
         let ids: Vec<BlobId> = pending.iter().map(|change| change.revision).collect();
         let latest = self.library.with_heads(|heads| heads.latest().map(|latest| latest.revision.stamp));
@@ -124,7 +128,7 @@ impl Documents {
         }
     }
 
-    /// Writes the unsaved parts of the library of documents to the disk.
+    /// Writes the unsaved parts of the node's store of configuration documents to the disk.
     pub(super) async fn store(self: &Arc<Self>) -> Result<(), StoreError> {
         let library = self.library.clone();
         let before = self.library.trouble();
@@ -136,7 +140,8 @@ impl Documents {
         stored
     }
 
-    /// Frees the configurations assembled for changes once they are stale, because each has a routing table of its own.
+    /// Frees the cached configurations that were built for configuration changes once they are stale, because each has a routing table of
+    /// its own.
     async fn free_after_changes(&self) {
         let mut attempts = self.serving.attempts.subscribe();
         while attempts.changed().await.is_ok() {
@@ -173,7 +178,7 @@ impl Documents {
         }
     }
 
-    /// Writes the records of this node's changes again if they were lost with the file of records.
+    /// Writes the replicated records that announce this node's configuration changes again, if they were lost with the records' file.
     async fn announce_own_changes(self: &Arc<Self>) {
         let own = self.library.with_heads(|heads| heads.iter().filter(|head| head.revision.node == self.name).cloned().collect::<Vec<_>>());
         for head in own {

@@ -1,4 +1,5 @@
-//! What a member does for the node through which an operator makes a change: it judges a draft, prepares it, or serves it on trial.
+//! What a member does for the node that coordinates a configuration change: it predicts the change's effect on recent requests, checks that
+//! it can load the change, or serves it as a canary.
 
 use super::{
     Documents,
@@ -40,24 +41,25 @@ use std::{
 
 pub(super) const CALL_PAGE: &str = "call";
 
-/// The lease of a trial: the trial ends by itself if the node that runs it is silent for this long.
+/// The lease of the canary trial of a configuration change: the trial ends by itself if the node that runs it is silent for this long.
 pub(super) const LEASE: Duration = Duration::from_secs(5);
 
-/// Why a member does not serve a change that is in a conflict.
+/// The reason that a member gives for not serving a configuration change that has lost a conflict with another one.
 pub(super) const OVERTAKEN: &str = "another change has taken its place";
 
-/// The most documents on trial that a member names in its status.
+/// The most configuration documents in canary trials that a member names in its status.
 const TRIALS_NAMED: usize = 100;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECTS_AT_ONCE: usize = 64;
 
-/// A call to a member from the node that makes a change. Each reply is a `Result` of JSON or an error message.
+/// A call to a member from the node that coordinates a configuration change. Each reply is a `Result` of JSON or an error message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Call {
     Status,
-    /// Starts a job. The reply is `{"done": …}`, or `null` while the job is running.
+    /// Starts a job at the member, such as loading a proposed configuration. The reply is `{"done": …}`, or `null` while the job is
+    /// running.
     Start {
         job: u64,
         task: Task,
@@ -67,7 +69,7 @@ pub(super) enum Call {
     Continue {
         job: u64,
     },
-    /// Renews the lease of a trial, if one is named, and asks for [`Observation`].
+    /// Asks for the member's response counters ([`Observation`]), and renews the lease of a canary trial if one is named.
     Observe {
         trial: Option<BlobId>,
     },
@@ -94,24 +96,25 @@ pub(super) enum Task {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct MemberStatus {
-    /// Whether the member serves the cluster's documents, and not its own files.
+    /// Whether the member serves the cluster's configuration documents, and not its local files.
     pub(super) follows: bool,
     pub(super) revision: String,
-    /// Why the member still serves its whole previous configuration, or else why it holds back the first document of `held`.
+    /// Why the member still serves its whole previous configuration, or else why it cannot serve the first configuration document in
+    /// `held`.
     pub(super) hold: Option<String>,
-    /// Single documents that the member does not serve as they are. Empty while it keeps its whole configuration.
+    /// The configuration documents that the member cannot serve as they are stored. Empty while it keeps its whole previous configuration.
     pub(super) held: Vec<HeldNote>,
-    /// Whether the member should serve the documents but has no configuration, not even an earlier one.
+    /// Whether the member should serve the cluster's configuration documents but has no configuration, not even an earlier one.
     pub(super) serves_nothing: bool,
     pub(super) disk: Option<String>,
     /// The names of the proposed configuration changes that the member is trying on live traffic.
     pub(super) trials: Vec<String>,
-    /// The number of changes whose blobs the member lacks.
+    /// The number of configuration changes whose contents the member has yet to fetch.
     pub(super) fetching: usize,
     pub(super) is_ready: bool,
     pub(super) connections: usize,
-    /// Whether the member runs 0.4.0 or later. The impact of earlier releases does not say which statuses are certain, and their trials
-    /// leave bans behind.
+    /// Whether the member runs 0.4.0 or later. Earlier releases do not say which response statuses are certain when they predict a
+    /// configuration change's effect, and their canary trials leave bans behind.
     pub(super) knows_sets: bool,
 }
 
@@ -119,7 +122,8 @@ pub(super) struct MemberStatus {
 #[serde(default)]
 pub(super) struct Observation {
     pub(super) answers: AnswerCounts,
-    /// The part of the response counts in `answers` that dates from trials of earlier changes, for routes that had errors then.
+    /// The part of the response counts in `answers` that dates from canary trials of earlier configuration changes, for routes that had
+    /// errors then.
     pub(super) in_trials: AnswerCounts,
     pub(super) panics: u64,
     /// The number of responses, by route, for which the cache has asked no endpoint.
@@ -131,12 +135,12 @@ pub(super) struct Observation {
     pub(super) earlier_failures: BTreeMap<String, u64>,
 }
 
-/// Whether a member serves a stored change.
+/// Whether a cluster member serves a stored configuration change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Uptake {
     NotYet,
-    /// The member serves the change, or a later one that has followed from it.
+    /// The member serves the configuration change, or a later one that has followed from it.
     Serves,
     ServesFiles,
     Holds(String),
@@ -218,8 +222,8 @@ impl Documents {
         }
     }
 
-    /// Returns whether this node serves a change, after waiting for its own change of the same document, which may have passed its checks
-    /// before this one came.
+    /// Returns whether this node serves a configuration change. First waits for any change that this node is making to the same document,
+    /// which may have passed its checks before this one arrived.
     async fn uptake_beside_own_changes(self: &Arc<Self>, change: ChangeRecord) -> Uptake {
         let is_changing = super::lock(&self.changing).contains_key(&change.document);
         if is_changing && tokio::time::timeout(CALL_WAIT / 2, self.commit_turn.lock()).await.is_err() {
@@ -280,8 +284,8 @@ impl Documents {
         result
     }
 
-    /// Builds the configuration that this node would serve with a proposed change and the documents that it was checked with. It may hold
-    /// other documents back.
+    /// Builds the configuration that this node would serve with a proposed change and the documents that it was checked with. Other
+    /// documents may be held back if the node cannot serve them.
     async fn draft_gateway(self: &Arc<Self>, change: &Change, unprepared: &Unprepared) -> Result<Arc<GatewayConfig>, String> {
         let draft = change.lead().clone();
         let now = self.world.now();
@@ -300,8 +304,8 @@ impl Documents {
         })
     }
 
-    /// Returns the configuration by which a change's impact is judged. A node that holds documents back prepares it, since only that finds
-    /// them all.
+    /// Returns the configuration with which a change's effect on recent requests is predicted. A node that cannot serve some configuration
+    /// documents prepares it in full, since only that finds all such documents.
     async fn impact_gateway(self: &Arc<Self>, change: &Change) -> Result<Arc<GatewayConfig>, String> {
         if self.gateway().held.is_empty() { self.draft_gateway(change, &Unprepared::default()).await } else { self.prepare(change).await }
     }
@@ -321,8 +325,8 @@ impl Documents {
         }
     }
 
-    /// Starts serving a change on trial. Returns the [`Observation`] from before, or `{"refused": …}` for an endpoint that accepts no
-    /// connection.
+    /// Starts serving a configuration change as a canary. Returns the response counters ([`Observation`]) from before, or `{"refused": …}`
+    /// for an endpoint that accepts no connection.
     async fn begin_trial(self: &Arc<Self>, change: Change) -> JobResult {
         let id = change.lead().id;
         let draft = self.prepare(&change).await?;
@@ -348,7 +352,7 @@ impl Documents {
         Ok(json!(before))
     }
 
-    /// Adds the responses given during trials to `answers_in_trials`. Call it when the node serves no draft.
+    /// Adds the responses given during canary trials to `answers_in_trials`. Call it when the node serves no proposed configuration change.
     pub(super) fn note_answers_of_trials(&self) {
         let Some(before) = self.serving.state().answers_before_trial.take() else { return };
         let now = self.observation(None).answers;
@@ -382,7 +386,8 @@ impl Documents {
         Ok(())
     }
 
-    /// Connects to the endpoints that a draft newly uses, and describes the first group in which none accepts a connection.
+    /// Connects to the endpoints that a proposed configuration newly uses, and describes the first group of endpoints in which none accepts
+    /// a connection.
     async fn first_dead_endpoint(self: &Arc<Self>, draft: Arc<GatewayConfig>) -> Option<String> {
         let next = draft.clone();
         let groups = self.offload(move |it| endpoints_to_try(&it.gateway(), &next)).await;

@@ -1,4 +1,4 @@
-//! Asks members, this node among them, about their configuration, and has them work on a draft.
+//! Asks members, this node among them, about their configuration, and has them evaluate, prepare or try a proposed change.
 
 use super::{
     Documents,
@@ -22,7 +22,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node that is called by an unknown member waits for gossip to list that member.
 const GOSSIP_WAIT: Duration = Duration::from_secs(3);
 
-/// How long a member may take to fetch and load a draft.
+/// How long a member may take to fetch and load a proposed configuration.
 const JOB_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Debug)]
@@ -45,12 +45,12 @@ pub(crate) type MemberNote = (Arc<str>, String);
 
 #[derive(Debug, Default)]
 pub(super) struct Survey {
-    /// The members that have answered. This node is the last.
+    /// The members that have reported the state of their configuration. This node is the last.
     pub(super) present: Vec<Participant>,
-    /// The members that have answered but that the operator skips.
+    /// The members that have reported their status, but that the operator has excluded from the configuration change.
     pub(super) skipped: Vec<Participant>,
     pub(super) away: Vec<MemberNote>,
-    /// Members whose release has no documents.
+    /// The members whose shoal release is too old to support configuration documents.
     pub(super) older: Vec<Arc<str>>,
 }
 
@@ -62,7 +62,7 @@ pub(super) enum CallError {
 }
 
 impl CallError {
-    /// Whether the member may have crashed.
+    /// Whether this failed call means that the called cluster member may have crashed.
     pub(super) fn is_fatal(&self) -> bool {
         match self {
             Self::Silent(_) => true,
@@ -150,7 +150,8 @@ impl Documents {
         Err(CallError::Refused(format!("it has not loaded the change in {} s", JOB_TIMEOUT.as_secs())))
     }
 
-    /// Runs a task at all members. Loading a draft may crash a node, so the first does it alone, and the others only if it still answers.
+    /// Runs a task for a proposed configuration at all members. Loading the configuration may crash a node, so the first member does it
+    /// alone, and the others only if it still answers.
     pub(super) async fn run_everywhere(
         self: &Arc<Self>,
         members: &[Participant],

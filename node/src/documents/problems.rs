@@ -1,4 +1,4 @@
-//! The problems of documents at this node.
+//! Reports this node's health problems that concern configuration documents.
 
 use super::{Documents, serving::HeldNote};
 use data_plane::telemetry::problems::{FoundProblems, ProblemKind};

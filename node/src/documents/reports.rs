@@ -1,4 +1,4 @@
-//! What operators see of documents, their history and their conflicts. Calls that are not `async` may block.
+//! What operators see of configuration documents, their history and their conflicts. Calls that are not `async` may block.
 
 use super::{
     ChangeRequest, Documents,
@@ -30,7 +30,7 @@ use std::{
 /// The most problems in one reply.
 const PROBLEMS_MAX: usize = 100;
 
-/// The size limit of a directory's text diff. Once it is reached, further documents are left out.
+/// The size limit of the text diff for a directory of configuration documents. Once it is reached, further documents are left out.
 const TEXT_DIFF_MAX: usize = 256 << 10;
 
 /// Describes a revision of a configuration document in one line: its id, its author and node, and its message.
@@ -41,7 +41,7 @@ pub(super) fn describe(head: &Head) -> String {
     format!("{} {}{removed} by {} at {}{why}", revision.document, head.id.short(), revision.author, revision.node)
 }
 
-/// Describes a member that holds its configuration, as the rest of a sentence that begins with the member's name.
+/// Describes a member that cannot serve the current configuration, as the rest of a sentence that begins with the member's name.
 pub(crate) fn hold_sentence(serves_nothing: bool, why: &str) -> String {
     let what = if serves_nothing { "serves no route, because it has no configuration" } else { "holds its last configuration" };
     format!("{what}: {why}")
@@ -63,7 +63,7 @@ pub(super) fn member_report(member: &Participant) -> MemberDocuments {
     }
 }
 
-/// Converts a draft's errors for the admin API, or its warnings if there is no error.
+/// Converts a proposed configuration's errors for the admin API, or its warnings if there is no error.
 pub(crate) fn draft_problems(problems: &[ConfigProblem]) -> Vec<DraftProblem> {
     let has_errors = problems.iter().any(ConfigProblem::is_error);
     let shown = problems.iter().filter(|it| it.is_error() || !has_errors).take(PROBLEMS_MAX);
@@ -151,7 +151,7 @@ impl Documents {
         Some(self.library.head(served.revision).map_or_else(unknown, |head| revision_summary(&head)))
     }
 
-    /// A document as it is served, with its files.
+    /// Returns a configuration document as it is served, with its files.
     pub(crate) fn document(&self, name: &str) -> Option<RevisionWithFiles> {
         let current = self.current();
         let document = self.with_files(self.summary(&current, name)?, *current.contents.get(name)?)?;
@@ -219,7 +219,8 @@ impl Documents {
         }
     }
 
-    /// Updates the metrics about documents. A node that serves only files, in a cluster without documents, has none of these series.
+    /// Updates the metrics about configuration documents. A node that serves only files, in a cluster without documents, has none of these
+    /// series.
     pub(crate) fn update_metrics(&self) {
         let (seen, is_held) = {
             let state = self.serving.state();

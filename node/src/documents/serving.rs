@@ -1,6 +1,6 @@
-//! Makes the node serve the current configuration documents, plus the drafts that are on trial on this node. If a document cannot be
-//! served, only that document is held back (`held.rs`). If that does not help, the node keeps its whole previous configuration and reports
-//! why. This state is called a hold.
+//! Makes the node serve the current configuration documents, plus the proposed changes that are in a canary trial on this node. If a
+//! document cannot be served, only that document is held back (`held.rs`). If that does not help, the node keeps its whole previous
+//! configuration and reports why. This state is called a hold.
 
 mod first;
 mod held;
@@ -32,7 +32,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// After a slow attempt to serve a configuration, the next waits this many times as long as the attempt took.
 const RETRY_FACTOR: u32 = 20;
 
-/// How long serving a change waits for the crash guard to be written to the disk.
+/// How long serving a configuration change waits for the state that detects crash loops to be written to the disk.
 const DISK_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -41,26 +41,29 @@ pub(crate) struct Serving {
     /// A lock held while the served configuration is changed.
     turn: tokio::sync::Mutex<()>,
     pub(super) work_available: Notify,
-    /// Signals after each attempt to serve the documents.
+    /// Signals after each attempt to serve the cluster's configuration documents.
     pub(super) attempts: watch::Sender<()>,
 }
 
 #[derive(Default)]
 pub(super) struct ServingState {
-    /// The version being served, of which some documents may be held back. `None` if the node serves its own files, or nothing yet.
+    /// The version of the cluster's configuration that is being served, except for any documents that the node cannot serve. `None` if the
+    /// node serves its own files, or nothing yet.
     pub(super) served: Option<Arc<Version>>,
     /// The latest stored version of the configuration that the node has processed, without changes on trial.
     pub(super) seen: Option<Arc<Version>>,
     pub(super) hold: Option<Hold>,
-    /// When documents that are held back are tried again.
+    /// When the node next retries the configuration documents that it could not serve.
     retry_held_at: Option<Instant>,
-    /// The held documents that have been logged.
+    /// The configuration documents that the node cannot serve and has already logged as such.
     reported: Vec<HeldNote>,
-    /// The served revision and the id of the wanted list of documents, if they differ and their protection has been compared.
+    /// The served configuration revision and the id of the version that should be served, if they differ and their access restrictions have
+    /// been compared.
     compared: Option<(Revision, BlobId)>,
-    /// What newer configuration documents than the served ones protect, as found at the node's start. Kept until the first snapshot has it.
+    /// The access restrictions of configuration documents that are newer than the served ones, as found at the node's start. Kept until the
+    /// first configuration snapshot has them.
     pub(super) first_protection: Option<Arc<NewerProtection>>,
-    /// The id of the list of documents that the guard against crash loops has recorded as being served.
+    /// The id of the list of configuration documents that the guard against crash loops has recorded as being served.
     guarded: Option<BlobId>,
     /// The configuration changes that the node is trying on live traffic, each with the time at which its trial expires unless renewed.
     pub(super) trials: BTreeMap<BlobId, (Change, Instant)>,
@@ -81,20 +84,21 @@ pub(super) struct Hold {
 
 #[derive(Clone)]
 enum HoldCause {
-    /// The list of documents with this id cannot be served.
+    /// The list of configuration documents with this id cannot be served.
     Unusable(BlobId),
-    /// The node has crashed with the documents in `suspects`. Each is listed with its content at the time, or `None` if it was absent.
+    /// The node has crashed with the configuration documents in `suspects`. Each is listed with its content at the time, or `None` if it
+    /// was absent.
     Crashes {
         suspects: Vec<(Arc<str>, Option<BlobId>)>,
-        /// Whether the node still reads the current documents, without their files, to learn what they protect.
+        /// Whether the node still reads the current configuration documents, without their files, to learn their access restrictions.
         reads_current: bool,
     },
 }
 
-/// A reload of the node's own file, during which no change of documents is served.
+/// A reload of the node's local configuration file, during which changes of the cluster's configuration documents have to wait.
 pub(crate) struct OwnReload<'d> {
     pub(crate) gateway: Arc<GatewayConfig>,
-    /// What was read from the own file alone.
+    /// The configuration from the node's local file alone, without the cluster's documents.
     own: Arc<GatewayConfig>,
     version: Option<Arc<Version>>,
     unprepared: Unprepared,
@@ -136,7 +140,7 @@ impl Serving {
 }
 
 impl Documents {
-    /// Brings the served configuration up to date with the stored changes and the drafts on trial.
+    /// Brings the served configuration up to date with the stored changes and those in a canary trial.
     pub(super) async fn refresh(self: &Arc<Self>) {
         let _turn = self.serving.turn.lock().await;
         let (current, wanted) = self.wanted().await;
@@ -162,7 +166,8 @@ impl Documents {
         }
     }
 
-    /// Returns the stored version of the configuration, and that version with the changes still on trial. Drops trials that are over.
+    /// Returns the stored version of the configuration, and that version with the changes still in a canary trial. Drops trials that are
+    /// over.
     async fn wanted(self: &Arc<Self>) -> (Arc<Version>, Arc<Version>) {
         let now = self.world.now();
         let drafts: Vec<Change> = {
@@ -222,7 +227,8 @@ impl Documents {
         state.retry_held_at = (!self.gateway().held.is_empty()).then(|| state.retry_held_at.unwrap_or(next));
     }
 
-    /// Assembles and serves a version, and returns what has changed. `None` for a retry that would hold the same documents back.
+    /// Assembles and serves a version of the configuration, and returns what has changed. `None` for a retry in which the same documents
+    /// still cannot be served.
     async fn load(self: &Arc<Self>, version: &Arc<Version>, is_trial: bool, is_retry: bool) -> Result<Option<ConfigDiff>, String> {
         let host = self.host()?;
         let mut unprepared = Unprepared::default();
@@ -291,7 +297,8 @@ impl Documents {
         self.log("held", &*self.name, format!("{} {serves}: {why}", self.name));
     }
 
-    /// Changes the guard against crash loops and writes it to the disk. It waits at most `DISK_WAIT`, so that a bad disk blocks no change.
+    /// Updates the state that detects crash loops caused by a configuration, and writes it to the disk. It waits at most `DISK_WAIT`, so
+    /// that a bad disk blocks no change.
     pub(super) async fn note(self: &Arc<Self>, change: impl FnOnce(&mut CrashGuard)) {
         self.library.guard(change);
         let _ = tokio::time::timeout(DISK_WAIT, self.store()).await;
@@ -320,7 +327,7 @@ impl Documents {
         self.node.status.set_awaits_configuration(self.is_source() && serves_nothing);
     }
 
-    /// Returns once the node has looked at all changes that its records name.
+    /// Waits until the node has processed all configuration changes that its replicated records announce.
     pub(crate) async fn until_current(&self) {
         let has_seen = |seen: &Version| {
             self.node
@@ -355,8 +362,8 @@ impl Documents {
         self.log(kind, now.id.short(), format!("{verb} ({}): {what}; {diff}", self.gateway().revision));
     }
 
-    /// Begins a reload of the node's own file, and adds the cluster's documents if the file asks for them. If the current ones cannot be
-    /// served with it, those that are served stay.
+    /// Begins a reload of the node's local configuration file, and adds the cluster's configuration documents if the file asks for them. If
+    /// the current ones cannot be served with it, those that are served stay.
     pub(crate) async fn begin_reload(self: &Arc<Self>, own: GatewayConfig) -> Result<OwnReload<'_>, Unusable> {
         let turn = self.serving.turn.lock().await;
         let own = Arc::new(own);
@@ -381,14 +388,14 @@ impl Documents {
         assembled.map(|()| reload)
     }
 
-    /// After a reload has failed on a document, assembles the configuration again without the failed part. Returns whether there is a new
-    /// configuration to try.
+    /// After a reload has failed on a configuration document, assembles the configuration again without the failed part. Returns whether
+    /// there is a new configuration to try.
     pub(crate) async fn retry_reload(self: &Arc<Self>, reload: &mut OwnReload<'_>, error: &StartError) -> bool {
         reload.unprepared.note(error, &[]) && self.add_documents(reload).await.is_ok()
     }
 
-    /// Assembles the documents with the reloaded file. A document whose secret has gone is kept; one that the new file would close is an
-    /// error of that file.
+    /// Combines the cluster's configuration documents with the reloaded local file. A document whose secret has gone is kept. If the new
+    /// file would make a document's routes refuse requests, that is an error of the file.
     async fn add_documents(self: &Arc<Self>, reload: &mut OwnReload<'_>) -> Result<(), Unusable> {
         let Some(version) = reload.version.clone() else { return Ok(()) };
         let own = reload.own.clone();

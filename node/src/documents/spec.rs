@@ -1,4 +1,5 @@
-//! One route, service or limit as JSON with the keys of the configuration file, and the document that holds only that part.
+//! Converts between the JSON form of one route, service or limit, which has the keys of the configuration file, and a configuration
+//! document that defines only that resource.
 
 use super::Documents;
 use api::documents::ServedConfigPart;

@@ -1,4 +1,4 @@
-//! Fetches blobs from other members by their hash, and hands them out.
+//! Transfers blobs, the content-addressed data of configuration documents, between cluster members.
 //!
 //! A request is `OFFSET:HASH,HASH,…`; the offset is for the first blob. The reply has, for each blob that the member holds, its hash, its
 //! length, the length of the piece that follows, and that piece. Only the last piece may be a part of its blob.
@@ -14,15 +14,16 @@ pub(super) const BLOBS_PAGE: &str = "blobs";
 const ASKED_MAX: usize = 200;
 const REPLY_MAX: usize = 512 << 10;
 
-/// The size limit of a blob: enough for the files of a document and their names.
+/// The size limit of a blob fetched from a peer: enough for the files of a configuration document and their names.
 const BLOB_MAX: usize = config::DOCUMENT_MAX + (4 << 20);
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The most members that are asked for one blob.
+/// The most members that are asked for one missing blob of configuration data.
 const SOURCES_MAX: usize = 5;
 
-/// How deeply blobs refer to each other: a revision names its content and its list, the list its parts, and those the other contents.
+/// The depth of references between configuration blobs: a revision refers to its content and its document list, the list to its parts, and
+/// those to the other documents' contents.
 const LEVELS: usize = 4;
 
 struct Piece {
@@ -31,7 +32,7 @@ struct Piece {
     bytes: Bytes,
 }
 
-/// Builds the reply to a member's request for blobs. `None` for a request that is not valid.
+/// Builds the reply to a member's request for blobs of configuration data. `None` for a request that is not valid.
 pub(super) fn blobs_page(library: &Library, query: &str) -> Option<Bytes> {
     let (offset, ids) = query.split_once(':')?;
     let mut offset: usize = offset.parse().ok()?;
@@ -60,7 +61,7 @@ fn next_piece(reply: &mut Bytes) -> Option<Piece> {
 }
 
 impl Documents {
-    /// Fetches all that the revisions need, from `author` first.
+    /// Fetches the missing blobs of these configuration revisions from other members, from `author` first.
     pub(super) async fn fetch_revisions(self: &Arc<Self>, revisions: &[BlobId], with_list: bool, author: &str) -> Result<(), String> {
         for _ in 0..=LEVELS {
             let revisions = revisions.to_vec();
@@ -76,7 +77,7 @@ impl Documents {
         Err("it could not fetch the change from any member, or has no room for it".into())
     }
 
-    /// Fetches blobs from other members, from `author` first. Returns how many have arrived.
+    /// Fetches blobs of configuration data from other members, from `author` first. Returns how many have arrived.
     pub(super) async fn fetch_blobs(self: &Arc<Self>, ids: &[BlobId], author: &str) -> usize {
         let mut sources: Vec<Arc<str>> = self.other_members().into_iter().filter(|it| it.is_alive).map(|it| it.name).collect();
         let first = usize::try_from(self.world.random_u64() % sources.len().max(1) as u64).unwrap_or_default();
@@ -94,7 +95,8 @@ impl Documents {
         ids.len() - missing.len()
     }
 
-    /// Fetches blobs from one member into the library. `None` if the member does not answer, or sends something else.
+    /// Fetches blobs of configuration data from one member into the node's document store. `None` if the member does not answer, or sends
+    /// something else.
     async fn fetch_from(self: &Arc<Self>, member: &str, mut ids: &[BlobId]) -> Option<()> {
         let mut begun = BytesMut::new();
         // Each reply brings a part of the first blob, or ends at least one.

@@ -24,12 +24,12 @@ use tokio::time::sleep;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The most times that a stage of a trial asks members for their counters, however long it is.
+/// The most times that a stage of a canary trial asks members for their response counters, however long it is.
 const LOOKS_MAX: u32 = 120;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The most members that are watched for comparison, in addition to this node.
+/// The most members that form the control group of a canary trial, in addition to this node.
 const CONTROLS_MAX: usize = 3;
 
 pub(super) struct Trial {
@@ -45,19 +45,19 @@ pub(super) struct Trial {
 /// A member's name, with its response counters from before the current stage of a change's trial.
 type Watched = (Arc<str>, Observation);
 
-/// What a stage of a trial has observed so far.
+/// What a stage of the canary trial of a configuration change has observed so far.
 struct Look {
     /// The number of requests that were answered with the configuration change on trial.
     requests: u64,
-    /// The requests on trial that the cache has answered alone. They say nothing about endpoints.
+    /// The number of requests in the canary trial that the response cache has answered alone. They say nothing about endpoints.
     hits: u64,
     refusals: u64,
-    /// The requests to changed routes, without cache hits. `None` if the changed routes are not known.
+    /// The number of the canary trial's requests to changed routes, without cache hits. `None` if the changed routes are not known.
     changed_requests: Option<u64>,
-    /// Of the members that do not serve the change, the one with most requests to the changed routes, if those are enough to judge. This
-    /// node is the last choice.
+    /// Of the members that do not serve the configuration change, the one with most requests to the changed routes, if those are enough for
+    /// a canary trial. This node is the last choice.
     busiest: Option<Arc<str>>,
-    /// The endpoints with unanswered requests, for each member on trial.
+    /// The endpoints with unanswered requests, for each member that serves the configuration change as a canary.
     waiting: Vec<Vec<WaitingEndpoint>>,
 }
 
@@ -73,7 +73,8 @@ impl Trial {
         }
     }
 
-    /// Runs all stages of the trial. Does nothing if no stage is configured, or no member serves documents.
+    /// Runs all stages of the canary trial of a configuration change. Does nothing if no stage is configured, or no member serves
+    /// configuration documents.
     pub(super) async fn run(&mut self, survey: &Survey) -> Result<(), ChangeError> {
         let stages = self.documents.gateway().config.trial.clone();
         let following: Vec<Participant> = survey.present.iter().filter(|member| member.status.follows).cloned().collect();
@@ -225,7 +226,7 @@ impl Trial {
             .await
     }
 
-    /// Renews the trial's leases at its members while `work` runs.
+    /// Keeps the canary trial from expiring while `work` runs, by renewing its lease at the members that serve the change.
     pub(super) async fn during<T>(&self, work: impl Future<Output = T>) -> T {
         let renew = async {
             loop {
@@ -244,7 +245,7 @@ impl Trial {
         }
     }
 
-    /// Tells the members to end the trial. A member that is not reached ends it when its lease expires.
+    /// Tells the members to end the canary trial of the configuration change. A member that is not reached ends it when its lease expires.
     pub(super) async fn take_back(&self) {
         self.tell_members(Call::EndTrial { trial: self.revision }).await;
     }
@@ -259,7 +260,7 @@ impl Trial {
         self.stages.clone()
     }
 
-    /// Returns what the draft would do with the members' recent requests. `None` if the trial has not run.
+    /// Returns what the proposed configuration would do with the members' recent requests. `None` if its canary trial has not run.
     pub(super) fn impact(&self, survey: &Survey) -> Option<DraftImpact> {
         self.impact.as_ref().map(|impact| impact.shown(survey))
     }

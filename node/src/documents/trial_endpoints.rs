@@ -1,4 +1,4 @@
-//! Decides which endpoints have to accept a connection before a draft gets requests.
+//! Decides which endpoints have to accept a connection before a proposed configuration gets requests in a canary trial.
 
 use config::{Endpoint, GatewayConfig, Route, ServiceConfig, ServiceName};
 use std::{
@@ -33,7 +33,7 @@ pub(super) fn endpoints_to_try(served: &GatewayConfig, draft: &GatewayConfig) ->
     groups
 }
 
-/// The services of these routes and of their processors.
+/// Returns the services that these routes use, including those of their external processors.
 pub(super) fn used_services<'g>(
     gateway: &'g GatewayConfig,
     routes: impl Iterator<Item = &'g Arc<Route>>,

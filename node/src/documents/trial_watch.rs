@@ -1,4 +1,5 @@
-//! What a member notes when it begins a trial, so that it can tell what the draft has caused from what was under way before.
+//! What a member records when it begins a canary trial, so that it can tell what the configuration change has caused from what was under
+//! way before.
 
 use super::trial_endpoints::used_services;
 use config::{ColdCollect as _, GatewayConfig, Route, ServiceName};
@@ -30,7 +31,8 @@ pub(super) struct TrialWatch {
 }
 
 impl TrialWatch {
-    /// Records what a draft changes, and the state of its endpoints. Call it right before the draft is served. Blocks.
+    /// Records what a proposed configuration changes, and the state of its endpoints. Call it right before it is served as a canary.
+    /// Blocks.
     pub(super) fn begin(served: &Snapshot, draft: &GatewayConfig, upstreams: &Upstreams) -> Self {
         let diff = config::diff(served.gateway.without_objects(), draft);
         let changed_services: BTreeSet<&str> = diff.services.changed.iter().map(|name| &**name).cold_collect();
@@ -45,13 +47,14 @@ impl TrialWatch {
         Self { endpoints, served: served.gateway.clone(), used, changed_routes, changed_queues }
     }
 
-    /// Whether the draft changes this queue. Only such queues are judged: each node has its own messages, so another queue may well begin
-    /// to fail on this node alone.
+    /// Whether the proposed configuration changes this message queue. A canary trial judges only such queues: each node has its own
+    /// messages, so another queue may well begin to fail on this node alone.
     pub(super) fn changes_queue(&self, name: &str) -> bool {
         self.changed_queues.contains(name)
     }
 
-    /// Returns the ids of the routes that the draft changes. Empty if there are none, or more than `CHANGED_ROUTES_MAX`.
+    /// Returns the ids of the routes that the configuration in the canary trial changes. Empty if there are none, or more than
+    /// `CHANGED_ROUTES_MAX`.
     pub(super) fn changed_routes(&self) -> BTreeSet<String> {
         if self.changed_routes.len() > CHANGED_ROUTES_MAX { BTreeSet::new() } else { self.changed_routes.clone() }
     }

@@ -1,4 +1,4 @@
-//! Judges a draft on trial: whether errors have risen, and whether requests hang.
+//! Judges the canary trial of a configuration change: whether errors have risen, and whether requests hang.
 
 use config::ColdSort as _;
 use data_plane::{
@@ -10,23 +10,25 @@ use data_plane::{
 };
 use std::{ops::RangeInclusive, time::Duration};
 
-/// The fewest requests by which a trial is judged. With fewer, a trial that has found nothing says that it is not judged.
+/// The fewest requests needed to judge the canary trial of a configuration change. With fewer, a trial that has found no fault is reported
+/// as not judged.
 pub(super) const REQUESTS_MIN: u64 = 20;
 
-/// The prefix of a queue's name in the ids under which its deliveries are counted. No id of a route has a colon.
+/// The prefix that turns a message queue's name into the id under which its deliveries are counted beside routes. No route id has a colon.
 pub(super) const QUEUE_PREFIX: &str = "queue:";
 
-/// The fewest errors that can count as a rise in a trial.
+/// The fewest errors that can count as a rise of the error rate in the canary trial of a configuration change.
 const ERRORS_MIN: u64 = 5;
 
-/// The smallest rise of an error rate that fails a trial.
+/// The smallest rise of an error rate that fails the canary trial of a configuration change.
 const RISE_MIN: f64 = 0.02;
 
-/// By how many standard deviations an error rate has to rise. It is high because every route is judged twice a second.
+/// By how many standard deviations an error rate has to rise to fail a canary trial. It is high because every route is judged twice a
+/// second.
 const CLEAR: f64 = 4.5;
 
-/// The margin on a predicted error rate, as a fraction of that rate or of the rest, whichever is smaller. The prediction comes from other
-/// traffic than the trial's.
+/// The tolerance that a canary trial adds to a predicted error rate, as a fraction of that rate or of one minus it, whichever is smaller.
+/// The prediction comes from other traffic than the trial's.
 const FORETOLD_MARGIN: f64 = 0.5;
 
 /// The significance level for failing a trial because a new endpoint answers nothing: the highest probability that the service's usual
@@ -37,8 +39,8 @@ struct ErrorClass {
     name: &'static str,
     statuses: &'static [RangeInclusive<u16>],
     count: fn(&RouteAnswers) -> u64,
-    /// Whether this class of errors counts on a route without earlier requests to compare with. A new route may well refuse, or answer 404.
-    /// One that takes requests from others is judged for the statuses that the impact doubts.
+    /// Whether a canary trial counts this class of errors on a route without earlier requests to compare with. A new route may well refuse,
+    /// or answer 404. One that takes requests from other routes is judged for the statuses that the impact analysis could not rule out.
     counts_on_new_routes: bool,
     /// Whether this class of statuses is a refusal, whose rise an operator can accept before a change is tried.
     is_refusal: bool,
@@ -67,9 +69,9 @@ const CLASSES: [ErrorClass; 5] = [
 /// How often a configuration change is predicted to cause certain statuses, on one route or on all.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Forecast {
-    /// The share of requests that the draft is known to answer with these statuses.
+    /// The share of requests that the proposed configuration is known to answer with these statuses.
     pub(super) share: f64,
-    /// Whether a part of the change whose effect could not be predicted may cause these statuses.
+    /// Whether a part of the configuration change whose effect could not be predicted may cause these response statuses.
     pub(super) is_doubted: bool,
 }
 
@@ -77,15 +79,15 @@ pub(super) struct Forecast {
 pub(super) struct Evidence {
     /// The counts of the responses given with the configuration change on trial.
     tried: AnswerCounts,
-    /// The response counts of the members that try the change, from before the trial.
+    /// The response counts of the members that serve the configuration change as canaries, from before they began to.
     earlier: AnswerCounts,
     /// The response counts, during the trial, of members that do not serve the change.
     others: AnswerCounts,
 }
 
 impl Evidence {
-    /// Adds what a member has answered during the trial. `earlier_failures` says how many answers 5xx of a route may belong to requests
-    /// that began before the trial.
+    /// Adds a member's response counts from the canary trial. `earlier_failures` says how many 5xx responses of a route may belong to
+    /// requests that began before the trial.
     pub(super) fn add_tried(&mut self, before: &AnswerCounts, now: &AnswerCounts, earlier_failures: impl Fn(&str) -> u64) {
         let mut tried = AnswerCounts::new();
         add_growth(&mut tried, before, now);
@@ -96,7 +98,8 @@ impl Evidence {
         add_growth(&mut self.tried, &AnswerCounts::new(), &tried);
     }
 
-    /// Adds what a member had answered before the trial. Earlier trials do not count, or a broken change would pass at a later attempt.
+    /// Adds a member's response counts from before the canary trial, as a baseline. Earlier trials do not count, or a broken configuration
+    /// change would pass at a later attempt.
     pub(super) fn add_earlier(&mut self, before: &AnswerCounts, in_trials: &AnswerCounts) {
         add_growth(&mut self.earlier, in_trials, before);
     }
@@ -131,8 +134,8 @@ impl Share {
         self.0 as f64 / self.1.max(1) as f64
     }
 
-    /// Whether this error rate clearly exceeds `usual` plus `foretold`, by a two-proportion test. If `usual` has no error, none is
-    /// expected, however few its requests were.
+    /// Whether this error rate clearly exceeds the baseline `usual` plus the predicted rise `foretold`, by a two-proportion test. If
+    /// `usual` has no error, none is expected, however few its requests were.
     fn exceeds(self, usual: Self, foretold: f64) -> bool {
         let usual = if usual.0 == 0 { Self(0, usual.1.max(1_000)) } else { usual };
         let expected = (usual.ratio() + foretold + foretold.min(1.0 - foretold) * FORETOLD_MARGIN).min(1.0);
@@ -144,7 +147,8 @@ impl Share {
     }
 }
 
-/// Describes the first error rate that has risen clearly with the change on trial, beyond both the other members' and the earlier rate.
+/// Describes the first error rate that has risen clearly in the canary trial of a configuration change, beyond both the other members' and
+/// the earlier rate.
 pub(super) fn rise(
     evidence: &Evidence,
     accepts_refusals: bool,

@@ -47,7 +47,7 @@ pub(super) struct OpenedParts {
     pub(super) environment: Arc<HashMap<String, String>>,
 }
 
-/// Builds a node from its opened parts and its first snapshot, without starting anything.
+/// Builds a node from the components that its start has opened and its first configuration snapshot, without starting anything.
 pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
     let OpenedParts {
         telemetry,

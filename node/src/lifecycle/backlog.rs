@@ -15,13 +15,15 @@ use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long the last deliveries may take to end and be recorded. Others are repeated after the next start.
+/// The least time that a stopping node gives its last deliveries of queued messages to end and be recorded. Unfinished ones are repeated
+/// after the next start.
 const LAST_DELIVERIES: Duration = Duration::from_secs(2);
 
 /// How long a node that had a backlog stays after its last delivery, so that `shoal drain --wait` and the other members learn the counts.
 const LAST_WORD: Duration = Duration::from_millis(300);
 
-/// The interval at which a node publishes its backlog, and the age from which a waiting message counts for that.
+/// The interval at which a node tells the cluster its backlog of queued messages, and the age from which a waiting message counts as
+/// backlog.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(5);
 
 fn backlog_of(node: &Node, is_counted: impl Fn(&QueueStatus) -> bool) -> NodeBacklog {

@@ -1,7 +1,7 @@
-//! Keeps a node that serves documents from being ready before it is up to date.
+//! Keeps a node that serves the cluster's configuration documents from being ready before it is up to date.
 //!
-//! It asks its peers for records, which include revocations and the changes of documents, serves those changes, and then asks for the
-//! counts of the quotas that they bring. Each step ends after a while if no peer answers.
+//! It asks its peers for replicated records, which include revocations and the changes of documents, serves those changes, and then asks
+//! for the counts of the quotas that they bring. Each step ends after a while if no peer answers.
 
 use crate::node::Node;
 use std::{sync::Arc, time::Duration};
@@ -12,8 +12,8 @@ const RECORDS_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a starting node waits for the contents of configuration changes that it has heard of.
 const DOCUMENTS_WAIT: Duration = Duration::from_secs(5);
 
-/// Marks a node that is behind as not ready, and returns the task that ends the wait. Call it after the cluster has started, and before the
-/// node counts as started.
+/// Marks a node that has yet to catch up with the cluster's state as not ready, and returns the task that ends the wait. Call it after the
+/// cluster has started, and before the node counts as started.
 pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
     // Without a join token, a new node does not know that there are records. It finds out when its first documents come.
     let is_new = node.status.awaits_configuration() && node.cluster_node.as_ref().is_some_and(|cluster| cluster.expects_peers());

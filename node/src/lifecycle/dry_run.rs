@@ -196,7 +196,7 @@ impl DryRun {
         &self.rollout.snapshot
     }
 
-    /// What would become of a request, with full buckets and idle endpoints. `Err` says what is wrong with the question.
+    /// Explains how a request would be handled, assuming full token buckets and idle endpoints. `Err` says why `question` is invalid.
     pub fn explain(&self, question: &ExplainRequest) -> Result<Explanation, String> {
         let ports = |settings: &Arc<ListenerSettings>| ListenerPorts {
             settings: settings.clone(),

@@ -35,7 +35,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long changed files must stay the same before they are read.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// After this many settle intervals, changed files are read even if they still change.
+/// The most checks for whether changed configuration files have stopped changing. After these, the files are read anyway.
 const SETTLE_CHECKS_MAX: usize = 20;
 
 /// How often all files are read again because one of them changed meanwhile. After that they are used as they are.
@@ -325,7 +325,8 @@ fn watched(running: &RunningNode, files: Vec<PathBuf>) -> Vec<PathBuf> {
     watched
 }
 
-/// The stamps from when the files were read (`before`), so that later changes are noticed at the next check.
+/// Returns the metadata (times, size, inode) of the watched files. It prefers that from when they were read (`before`), so that later
+/// changes are noticed at the next check.
 async fn stamps_as_read(world: &Arc<dyn World>, watched: &[PathBuf], before: FileStamps) -> FileStamps {
     let mut seen = stamps(world, watched).await;
     seen.extend(before);

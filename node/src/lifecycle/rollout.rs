@@ -35,7 +35,7 @@ pub(crate) struct Preparation {
     pub(crate) admin_tls: Result<Option<Arc<ServerTls>>, StartError>,
 }
 
-/// A configuration that can be served.
+/// A prepared configuration that is ready to go live: its snapshot, listener settings and new sockets.
 pub(crate) struct Rollout {
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) listeners: Vec<Arc<ListenerSettings>>,
@@ -64,7 +64,8 @@ impl Preparation {
         })
     }
 
-    /// The problems of all parts, in the order in which a start would meet them.
+    /// Returns the errors from preparing a configuration's services, listeners and admin TLS, in the order in which a start would meet
+    /// them.
     pub(crate) fn into_problems(self) -> Vec<StartProblem> {
         let services = self.snapshot.err().into_iter().flatten();
         let listeners = self.listeners.into_iter().filter_map(Result::err);
@@ -72,7 +73,7 @@ impl Preparation {
         services.chain(listeners).chain(admin).collect()
     }
 
-    /// Turns the preparation into a rollout, or returns the first problem of its snapshot or listeners.
+    /// Returns the prepared configuration, ready to go live, or the first error from preparing its snapshot or listeners.
     pub(crate) fn into_rollout(self) -> Result<Rollout, StartError> {
         let snapshot = self.snapshot.map_err(|problems| problems.into_iter().next().expect("a snapshot fails for a reason").error)?;
         let listeners = self.listeners.into_iter().collect::<Result<_, _>>().map_err(|problem| problem.error)?;

@@ -70,8 +70,8 @@ pub fn load_saved_configuration(
     Some((saved.main.clone(), saved.load(disk.clone(), environment.clone())))
 }
 
-/// Returns the source of the node's own file for assembling documents. It has the served texts, so that errors in the file on disk block no
-/// change.
+/// Returns a reader of the node's local configuration file, for combining it with the cluster's configuration documents. It has the texts
+/// that are being served, so that errors in the file on disk block no change.
 pub(crate) fn own_source(disk: Arc<dyn Disk>, environment: Arc<HashMap<String, String>>) -> OwnSource {
     Box::new(move |gateway| {
         let saved = SavedConfiguration::from_gateway(gateway)?;

@@ -69,7 +69,7 @@ pub struct StartOptions {
     pub token: Option<Secret>,
     /// The HTTP proxy for requests to issuers and token endpoints.
     pub proxy: ProxySettings,
-    /// The variables that documents of the cluster may refer to, as far as the node's file allows it.
+    /// The environment variables that the cluster's configuration documents may refer to, as far as the node's local file allows it.
     pub environment: Arc<HashMap<String, String>>,
     /// The client that reads Key Vault secrets for the `World`, and has to keep them current.
     pub key_vault: Option<Arc<KeyVault>>,

@@ -24,7 +24,7 @@ pub(crate) struct ConfigurationSwitch {
     pub(crate) admin: Option<SocketAddr>,
     /// The TLS settings of the admin listener at the node's start.
     pub(crate) admin_tls_settings: Option<ListenerTls>,
-    /// A lock held during a switch, because two at once would both bind the new listeners.
+    /// A lock held while the node switches to another configuration, because two switches at once would both bind the new listeners.
     pub(crate) turn: Mutex<()>,
 }
 

@@ -1,4 +1,4 @@
-//! Fetches the Secrets and ConfigMaps that objects name, and finds out whether they have certificates.
+//! Fetches the Secrets and ConfigMaps that Kubernetes objects refer to, and finds out whether they have certificates.
 
 use super::watch::Change;
 use base64::{Engine, engine::general_purpose::STANDARD};

@@ -1,4 +1,4 @@
-//! What the translation of objects needs of a node.
+//! Provides what the translation of Kubernetes objects into configuration needs from a node.
 
 use actors::{
     limiter::{Limiter, LimiterOptions},
@@ -23,7 +23,7 @@ pub(crate) struct NodeObjectHost {
     world: Arc<dyn World>,
     source: Box<dyn ConfigSource + Send + Sync>,
     roots: SystemRoots,
-    /// Whether the real Secrets are known. If not, they are only assumed, and `try_prepare` checks nothing.
+    /// Whether the real Kubernetes Secrets are known. If not, they are only assumed, and `try_prepare` checks nothing.
     has_secrets: bool,
 }
 
@@ -38,7 +38,8 @@ impl ObjectHost for NodeObjectHost {
         &*self.source
     }
 
-    /// Checks that services and providers can be prepared. It does so apart from the running node, as for a draft.
+    /// Checks that services and authentication providers can be prepared. As for a proposed configuration, this does not affect the running
+    /// node.
     fn try_prepare(&self, services: &[Arc<ServiceConfig>], providers: &[Arc<AuthProvider>], files: &CarriedFiles) -> Result<(), String> {
         if !self.has_secrets {
             return Ok(());

@@ -54,7 +54,7 @@ impl SavedCopy {
         store
     }
 
-    /// Schedules a write of the copy if the store has changed. If it is too early for that, returns when to call again.
+    /// Schedules saving the Kubernetes objects to disk if they have changed. If it is too early for that, returns when to call again.
     pub(super) fn save_if_due(&self, store: &ObjectStore) -> Option<Instant> {
         let now = self.world.now();
         let mut progress = self.progress();

@@ -34,7 +34,7 @@ pub(super) enum Change {
     Put(Object),
     Remove(ObjectKey),
     List(ObjectKind, Arc<str>, Vec<Object>),
-    /// The collection cannot be listed, and the node does not wait for it.
+    /// The Kubernetes objects of this kind and namespace cannot be listed, and the node does not wait for them.
     Unknown(ObjectKind, Arc<str>),
     Data(ObjectKey, ObjectData),
     /// The API server has answered 404 for the object that a watch has shown with this version.
@@ -54,15 +54,15 @@ struct InboxContent {
 
 #[derive(Clone, Copy)]
 struct WatchStatus {
-    /// Whether the node has stopped waiting for the first list of this watch.
+    /// Whether the node has stopped waiting for the initial list of objects of this Kubernetes watch.
     is_listed: bool,
     state: WatchState,
 }
 
-/// Changes that are applied together.
+/// Changes of Kubernetes objects that watches have collected, and that are applied together.
 pub(super) struct ChangeBatch {
     pub(super) changes: Vec<Change>,
-    /// Whether these changes or earlier ones include the first list of every watch.
+    /// Whether these changes or earlier ones include the initial list of objects of every Kubernetes watch.
     pub(super) are_all_listed: bool,
 }
 
@@ -77,9 +77,9 @@ struct WatchTransition {
 pub(super) enum WatchState {
     Starting,
     Watching,
-    /// The API server is down, or refuses. A new pod is unready, and nothing is written.
+    /// The Kubernetes API server is down or refuses the watch. A new shoal pod is unready, and nothing is written to the API server.
     Failing,
-    /// The definition of the kind is not installed.
+    /// The CRD of the watched Kubernetes kind is not installed.
     Undefined,
     /// The node may not read one of the listed namespaces, as happens once it has been deleted. Only that namespace's objects are lost.
     Forbidden,
@@ -100,7 +100,7 @@ impl Inbox {
         self.wake();
     }
 
-    /// Takes the pending changes.
+    /// Removes and returns the changes that the Kubernetes watches have collected.
     pub(super) fn take(&self) -> ChangeBatch {
         let mut content = self.lock();
         let are_all_listed = content.watches.iter().all(|watch| watch.is_listed);
@@ -115,7 +115,7 @@ impl Inbox {
         !self.watches_in(WatchState::Failing).is_empty()
     }
 
-    /// Returns the positions of the watches that are in this state.
+    /// Returns the indexes of the Kubernetes watches that are in this state.
     pub(super) fn watches_in(&self, state: WatchState) -> Vec<usize> {
         self.lock().watches.iter().enumerate().filter(|(_, watch)| watch.state == state).map(|(position, _)| position).collect()
     }

@@ -1,4 +1,5 @@
-//! Sends the writes that are due to the API server, some at a time, and ranks the nodes for each object.
+//! Sends due writes, such as status updates, to the Kubernetes API server, some at a time. Also ranks the nodes for each object, to decide
+//! which one writes first.
 
 use super::watch::{Change, Inbox};
 use actors::limiter::ClusterHandle as _;
@@ -24,9 +25,11 @@ use translate::objects::{ObjectKey, ObjectKind, ObjectStore, Write, WriteMethod,
 
 /// The limit on concurrent writes to the API server, each on a connection that is kept open.
 const LANES: usize = 8;
-/// The limit on queued writes. More are planned when fewer than half of these wait, so that few are out of date when they are sent.
+/// The limit on queued writes to the Kubernetes API server. More are planned when fewer than half of these wait, so that few are out of
+/// date when they are sent.
 const WAITING_MAX: usize = 256;
-/// The highest rank of a node for writing an object's status. Nodes that would rank higher take over together.
+/// The last position in the order in which nodes take over writing a Kubernetes object's status. Nodes that would come later share it, and
+/// take over together.
 const RANK_MAX: usize = 3;
 const LOG_PAUSE: Duration = Duration::from_secs(60);
 
@@ -36,7 +39,7 @@ pub(super) struct Writer {
     cluster_node: Option<Arc<ClusterNode>>,
     telemetry: Arc<Telemetry>,
     queue: Mutex<Queue>,
-    /// A permit for each write that waits.
+    /// A permit for each queued write to the Kubernetes API server.
     waiting: Semaphore,
 }
 
@@ -123,7 +126,7 @@ impl Writer {
     }
 }
 
-/// How many of the serving members of this region come before this node, by rendezvous hashing.
+/// Returns how many serving members of this region come before this node for writing a Kubernetes object's status, by rendezvous hashing.
 fn rank(view: &ClusterView, key: &ObjectKey) -> u32 {
     let score = |name: &str| stable_hash(&[name.as_bytes(), key.namespace.as_bytes(), b"/", key.name.as_bytes()]);
     let serving = || view.alive().filter(|member| member.info.region == view.region && member.info.state == MemberState::Serving);

@@ -5,7 +5,7 @@ use super::ExplainedAnswer;
 use config::{ErrorPages, Route};
 use data_plane::request::{Admission, EarlyAnswer, files, links::LinkMap};
 
-/// Describes what the route's keys do to the response. `pages` are the route's error pages, or those for requests without a route.
+/// Describes what the route's settings do to the response. `pages` are the route's error pages, or those for requests without a route.
 pub(super) fn of(decision: Option<&Admission<'_>>, route: Option<&Route>, pages: Option<&ErrorPages>) -> Vec<ExplainedAnswer> {
     let mut all = Vec::new();
     let mut add = |key: &str, effect: String| all.push(ExplainedAnswer { key: key.to_string(), effect });

@@ -10,16 +10,16 @@ pub use data_plane::bodies::fault::Violation;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedBody {
-    /// The files against which the request is checked.
+    /// The OpenAPI and schema files against which the request is validated.
     pub checks: Vec<String>,
-    /// The changes of the request's body and of the response's, in their order.
+    /// The transformations of the request body, in their order. `response` has those of the response body.
     pub request: Vec<String>,
     pub response: Vec<String>,
     /// The violations for which validation would refuse the request.
     pub errors: Vec<Violation>,
     /// What a check in shadow mode would log.
     pub shadow: Option<String>,
-    /// The body that the endpoint would get, with secrets masked, and its type. Null if the question has no body.
+    /// The body that the endpoint would get, with secrets masked, and its type. Null if the explained request has no body.
     pub sends: Option<String>,
     pub content_type: Option<String>,
 }
@@ -45,7 +45,7 @@ impl ExplainedBody {
         (explained != Self::default()).then_some(explained)
     }
 
-    /// Lines for the table: a label and a text.
+    /// Returns the rows about body validation and transformation for the table of `shoal explain`, each as a label and a text.
     pub(super) fn rows(&self) -> impl Iterator<Item = (&'static str, String)> {
         let joined = [("checks", &self.checks), ("request", &self.request), ("response", &self.response)];
         let joined = joined.into_iter().filter(|(_, parts)| !parts.is_empty()).map(|(label, parts)| (label, parts.join("; ")));

@@ -1,4 +1,4 @@
-//! An explanation as the admin API sends it.
+//! The admin API's response types for `shoal explain`, which tells how a request would be handled.
 //!
 //! OpenAPI 3.0 has no tuples, so pairs are described there as lists of two.
 
@@ -57,9 +57,9 @@ pub struct ExplainedHead {
 /// Something that the endpoint would not get as the caller has sent it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct HeadChange {
-    /// `path`, `query`, or the name of a header.
+    /// The part of the request that is altered before forwarding: `path`, `query`, or the name of a header.
     pub what: String,
-    /// How the part is altered: `dropped`, `changed` or `respelled`.
+    /// How the path, query or header is altered before forwarding: `dropped`, `changed` or `respelled`.
     pub how: String,
     pub why: String,
 }
@@ -67,13 +67,14 @@ pub struct HeadChange {
 /// The result of one configured condition, computed value, processor, ban or mirror for the explained request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedRule {
-    /// `require`, `when`, `process`, `ban`, `mirror`, or `request` or `response` for a value.
+    /// The setting that the rule comes from: `require`, `when`, `process`, `ban`, `mirror`, or `request` or `response` for a computed
+    /// value.
     pub key: String,
-    /// The expression, or the name of the processor, the ban or the mirror's service.
+    /// The rule's CEL expression, or the name of the external processor, the ban rule or the mirror's service.
     pub text: String,
     pub place: String,
-    /// `true`, `false` or `failed`; for a value `set`, `removed` or `failed`; for a processor `not_asked`; for a ban `banned` or `shadow`;
-    /// for a mirror `copied` or `not_copied`.
+    /// The rule's result: for a condition `true`, `false` or `failed`; for a computed value `set`, `removed` or `failed`; for a processor
+    /// `not_asked`; for a ban `banned` or `shadow`; for a mirror `copied` or `not_copied`.
     pub result: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -82,7 +83,7 @@ pub struct ExplainedRule {
 /// What one setting of the route would do to the response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedAnswer {
-    /// The route's key: `files`, `links`, `cookies` or `errors`.
+    /// The name of the route's setting: `files`, `links`, `cookies` or `errors`.
     pub key: String,
     pub effect: String,
 }
@@ -92,7 +93,7 @@ pub struct ExplainedAnswer {
 pub struct ExplainedCache {
     /// The result of the cache lookup: `hit`, `stale`, `miss` or `bypass`. Null if the route only purges.
     pub result: Option<String>,
-    /// Which callers share a response.
+    /// Which callers share a cached response: the `per` setting of the route's cache.
     pub per: Option<String>,
     /// The cache key, equal for requests that get the same response. Null where no node runs.
     pub key: Option<String>,
@@ -194,14 +195,14 @@ pub struct ExplainedLimit {
     pub answer: ExplainedLimitResult,
     pub rate: String,
     pub burst: u64,
-    /// The parts of the key that requests are counted by; null for a part that the request does not have.
+    /// The parts of the limit's key that requests are counted by; null for a part that the request does not have.
     #[schemars(with = "Vec<[Option<String>; 2]>")]
     pub key: Vec<(String, Option<String>)>,
-    /// Whole tokens or places that are left; null if the limit was not checked.
+    /// The whole tokens left in a rate limit's bucket, or the free slots of a concurrency limit; null if the limit was not checked.
     pub remaining: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u64>,
-    /// Whose counts these are.
+    /// Where the limit's reported usage is counted, such as `node`.
     pub basis: String,
 }
 
@@ -212,7 +213,7 @@ pub enum ExplainedLimitResult {
     Refusal,
     /// The limit would refuse the request if it were not in shadow mode.
     ShadowRefusal,
-    /// The limit applies to clients with another plan, or its `when` is false.
+    /// The limit does not apply to this request: it is for clients with another plan, or its `when` condition is false.
     Others,
     /// The request lacks a part of the key, and the limit ignores such requests.
     Skipped,
@@ -234,9 +235,10 @@ pub struct ChosenService {
     /// The endpoint that would get the request at this moment.
     pub endpoint: Option<String>,
     pub endpoints: usize,
-    /// Endpoints that would get no requests.
+    /// The service's endpoints that load balancing would skip.
     pub left_out: Vec<ExcludedEndpoint>,
-    /// Whether health is ignored because too few endpoints are healthy, at least in one level of distance.
+    /// Whether health is ignored because too few endpoints are healthy, in at least one group of endpoints with the same priority and
+    /// distance.
     pub panic: bool,
     /// Path and query as the endpoint gets them.
     pub path: String,

@@ -1,4 +1,4 @@
-//! The head that the endpoint would get, and what was dropped or respelled on the way.
+//! Explains the request head that the endpoint would get, and which parts of the caller's request were dropped or normalized.
 
 use super::{ExplainedHead, HeadChange};
 use actors::credentials::api_keys::ApiKeyRegistry;

@@ -34,7 +34,7 @@ use std::{
 
 const NEEDS_BODY: &str = "the signature is of the body: give it with --body";
 
-/// Hooks that record the steps of a decision and change nothing.
+/// The hooks that `shoal explain` passes to request admission. They record each step and change nothing.
 pub(super) struct ExplainHooks<'a> {
     pub(super) context: &'a ExplainContext<'a>,
     pub(super) now: Instant,
@@ -45,7 +45,7 @@ pub(super) struct ExplainHooks<'a> {
     pub(super) trace: DecisionTrace,
 }
 
-/// The recorded steps of a decision.
+/// The steps of a request's admission, such as routing and authentication, as recorded for `shoal explain`.
 #[derive(Default)]
 pub(super) struct DecisionTrace {
     pub(super) understood: Option<NormalizedRequest>,
@@ -200,7 +200,7 @@ impl AdmitHooks for ExplainHooks<'_> {
         });
     }
 
-    /// Ends the explanation here, because it never calls an authentication provider.
+    /// Never returns, which ends the request's admission here: `shoal explain` does not call authentication providers.
     async fn ask_providers(
         &mut self,
         _: PendingIdentity,

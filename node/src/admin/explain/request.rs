@@ -47,7 +47,7 @@ pub enum HeaderValues {
     Many(Vec<String>),
 }
 
-/// The parsed request.
+/// The HTTP request that `shoal explain` is asked about, in parsed form.
 pub(crate) struct ParsedExplainRequest {
     /// The request head as in HTTP/1.1: the path as target, and the authority in `Host`.
     pub(crate) parts: Parts,

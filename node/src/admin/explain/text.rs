@@ -1,4 +1,4 @@
-//! An explanation as text: one line for each reason, and the result at the end.
+//! Formats the output of `shoal explain` as text: one line for each reason, and the result at the end.
 
 use super::{
     AuthAttempt, ChosenService, ExcludedEndpoint, ExplainVerdict, ExplainedCache, ExplainedLimit, ExplainedLimitResult, ExplainedRule,
@@ -170,7 +170,7 @@ impl ExplainedCache {
 }
 
 impl ChosenService {
-    /// Whether this service only stands for a queue without `deliver`.
+    /// Whether this service is only a placeholder for a message queue that has no `deliver` setting.
     fn is_only_queue(&self) -> bool {
         self.queue.as_deref().is_some_and(|queue| self.name.strip_prefix("queue:") == Some(queue))
     }

@@ -1,4 +1,5 @@
-//! Says what `openapi` and `validate` of a draft would do with a request that it admits, and what they do with it today.
+//! Compares how request validation (`openapi` and `validate`) treats a sampled request that a proposed configuration admits: under that
+//! configuration, and under the served one.
 
 use super::{
     replay::Replay,
@@ -15,7 +16,8 @@ use std::{cell::RefCell, collections::HashMap, sync::Arc};
 /// The most validation failures, or undecidable schema rules, that are reported for one sampled request.
 const REASONS_MAX: usize = 3;
 
-/// Parsed schemas, so that each is read once for all requests. Keyed by memory address, which the snapshots keep valid.
+/// Parsed JSON Schemas, so that each is read once for all sampled requests. Keyed by memory address, which the configuration snapshots keep
+/// valid.
 #[derive(Default)]
 pub(super) struct Schemas(RefCell<HashMap<usize, Schema>>);
 
@@ -25,12 +27,12 @@ pub(super) struct Checked {
     open: Vec<OpenRule>,
 }
 
-/// Why a check would refuse a sampled request. It holds nothing that a caller has written.
+/// Why parameter or body validation would refuse a sampled request. It contains no caller-supplied text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Refusal {
     pub(super) status: u16,
     pub(super) reason: String,
-    /// What the caller does, such as "sends no `shop`".
+    /// What the caller does that makes its request fail validation, such as "sends no `shop`".
     pub(super) habit: String,
 }
 
@@ -65,7 +67,8 @@ impl Schemas {
 }
 
 impl Checked {
-    /// Names the undecidable schema rules of this check that a request may break even if it meets all those of `other`.
+    /// Names the schema rules that cannot be decided from a sampled request, and that it may break even if it meets all such rules of
+    /// `other`.
     pub(super) fn open_beyond(&self, other: &Self) -> Vec<String> {
         let new = self.open.iter().filter(|rule| !other.open.iter().any(|met| rule.follows_from(met)));
         let mut names: Vec<String> = new.map(rule_text).collect();

@@ -1,6 +1,8 @@
-//! Compares how a sampled request is handled under the served configuration and under the draft, and reports what cannot be predicted.
+//! Compares how a sampled request is handled under the served configuration and under a proposed one (the draft), and reports what cannot
+//! be predicted.
 //!
-//! An unpredictable outcome is reported only if the draft changes what it depends on. It does not make any error acceptable in a trial.
+//! An unpredictable outcome is reported only if the draft changes what it depends on. It does not make any error acceptable in the change's
+//! canary trial.
 
 use super::{
     checks::{Checked, Schemas},
@@ -155,7 +157,7 @@ impl Comparison<'_> {
         }
     }
 
-    /// Whether the route's checks may see another content type or encoding than the sampled request has.
+    /// Whether the route's request validation may see another content type or encoding than the sampled request has.
     fn may_change_first(&self, route: &Route) -> bool {
         let is_unknown = |name| self.request.headers.hides(name) || route.request.headers.set.iter().any(|(set, _)| set == name);
         [header::CONTENT_TYPE, header::CONTENT_ENCODING].iter().any(is_unknown)
@@ -219,8 +221,8 @@ impl Comparison<'_> {
         open
     }
 
-    /// Returns an open question if the caller's address may differ under the draft. The sample keeps forwarded headers only as far as they
-    /// were trusted.
+    /// Reports a sampled request's outcome as unpredictable if its client IP may differ under the proposed configuration. The sample keeps
+    /// forwarded headers only as far as they were trusted.
     fn caller_address(&self) -> Option<OpenQuestion> {
         let [served, draft] = [self.served, self.draft].map(|replayer| replayer.snapshot);
         let hop = self.request.connection.proxied.unwrap_or(self.request.connection.peer);
@@ -277,8 +279,8 @@ impl Comparison<'_> {
             && old.providers.iter().zip(&new.providers).all(is_same)
     }
 
-    /// Returns an open question if the route's CORS origins change for a request with a cookie. `cors` decides from which pages a
-    /// credential in a cookie counts, and the recorded answers are for the route that served.
+    /// Reports the outcome of a sampled request with a cookie as unpredictable if the route's CORS origins change. `cors` decides from
+    /// which web pages a credential in a cookie counts, and the recorded authentication results are for the route that served the request.
     fn cookie(&self, route: &Route) -> Option<OpenQuestion> {
         let old = self.before.steps.route.as_ref().and_then(|route| route.cors.as_deref());
         let is_open = old.map(|cors| &cors.origins) != route.cors.as_deref().map(|cors| &cors.origins)
@@ -302,7 +304,8 @@ impl Comparison<'_> {
         (is_lower && self.request.declared_length.is_none()).then(|| OpenQuestion(why(), &[413]))
     }
 
-    /// Returns an open question for each `require` condition that is added or removed and reads a value that was not sampled.
+    /// Returns reasons why a sampled request's outcome is unpredictable: one for each `require` condition that is added or removed and
+    /// reads a value that was not sampled.
     fn conditions(&self, route: &Route) -> Vec<OpenQuestion> {
         let before = &self.before.steps;
         let after = &self.after.steps;
@@ -317,7 +320,8 @@ impl Comparison<'_> {
         open
     }
 
-    /// Returns an open question for each enforced processor that would get the request and is new to it or has changed.
+    /// Returns reasons why a sampled request's outcome is unpredictable: one for each enforced external processor that would get the
+    /// request and is new to it or has changed.
     fn processors(&self, route: &Route) -> Vec<OpenQuestion> {
         if is_refused(self.after) {
             return Vec::new();
@@ -330,7 +334,8 @@ impl Comparison<'_> {
         new.filter(|processor| !processor.is_shadow()).map(|processor| why(&processor.name)).collect()
     }
 
-    /// Returns an open question for each enforced limit that would count the request and is new to it or has changed.
+    /// Returns reasons why a sampled request's outcome is unpredictable: one for each enforced limit that would count the request and is
+    /// new to it or has changed.
     fn limits(&self, route: &Route) -> Vec<OpenQuestion> {
         let before = &self.before.steps;
         let after = &self.after.steps;
@@ -353,7 +358,7 @@ fn is_refused(replay: &Replay) -> bool {
     matches!(replay.outcome, Outcome::Refused(_))
 }
 
-/// Describes the outcome of a replay, without anything that a caller has written.
+/// Describes the outcome of replaying a sampled request, such as `redirect 301`, without any caller-supplied text.
 fn outcome_text(replay: &Replay) -> String {
     match &replay.outcome {
         Outcome::Forward { service, .. } => format!("service {}", service.name),

@@ -1,5 +1,5 @@
-//! Prepares a draft configuration without affecting the running node. Unchanged parts come from the served snapshot, which a replay only
-//! reads. The other parts get their own limiter, metrics and pools, which nothing uses.
+//! Prepares a proposed configuration for replaying sampled requests, without affecting the running node. Unchanged parts come from the
+//! served snapshot, which a replay only reads. The other parts get their own limiter, metrics and pools, which nothing uses.
 
 use crate::node::Node;
 use actors::limiter::{Limiter, LimiterOptions};
@@ -22,7 +22,7 @@ pub(super) struct PreparedDraft {
 }
 
 impl PreparedDraft {
-    /// Prepares a draft configuration for replays. Blocks while reading files.
+    /// Prepares a proposed configuration so that sampled requests can be replayed against it. Blocks while reading files.
     pub(super) fn new(node: &Node, served: &Snapshot, draft: Arc<GatewayConfig>) -> Result<Self, String> {
         let world = &node.world;
         let disk = node.world.disk();

@@ -1,7 +1,7 @@
-//! Admits a sampled request again, under one configuration.
+//! Replays a sampled request through routing, authentication and limits under one configuration, without forwarding it.
 //!
-//! Providers give the answers that the sample has, and every limit and service has room. Where the sample lacks something, the request goes
-//! on as if it passed, and the [`Replay`] says so.
+//! Authentication providers give the results that were recorded with the sample, and every limit and service has room. Where the sample
+//! lacks something, the request goes on as if it passed, and the [`Replay`] says so.
 
 use actors::{
     credentials::{
@@ -46,7 +46,7 @@ use std::{
 /// The `Host` with which a sampled request is replayed if its real host was redacted.
 const HIDDEN_HOST: &str = "redacted.invalid";
 
-/// A configuration, ready to admit sampled requests.
+/// Replays sampled requests against one configuration, to find out how it would handle them.
 pub(super) struct Replayer<'a> {
     pub(super) snapshot: &'a Snapshot,
     /// The authentication providers whose results, as recorded with sampled requests, are not valid for this configuration.
@@ -85,13 +85,14 @@ pub(super) struct ReplaySteps {
     pub(super) path: String,
     pub(super) route: Option<Arc<Route>>,
     pub(super) identity: Option<Arc<Identity>>,
-    /// Routes that may take the request or choose its version by a value that the sample lacks, each with the name of that value.
+    /// Routes that may match the replayed request, or choose its API version, by a value that was not sampled, each with that value's name.
     pub(super) open_routes: Vec<(Arc<Route>, String)>,
-    /// Providers whose answer is not known.
+    /// The authentication providers whose result for the replayed request is not known.
     pub(super) open_providers: Vec<Arc<AuthProvider>>,
-    /// Whether the outcome depends on `open_providers`. The caller then counts as accepted.
+    /// Whether the replayed request's outcome depends on authentication providers with an unknown result (`open_providers`). The caller
+    /// then counts as accepted.
     pub(super) is_caller_assumed: bool,
-    /// The conditions that read a value that was not sampled, each with that value's name. They are assumed to be true.
+    /// The CEL conditions that read a request value that was not sampled, each with that value's name. They are assumed to be true.
     pub(super) open_conditions: Vec<(Arc<Expression>, String)>,
     /// The condition that has refused the request, and why it has failed, if it has.
     pub(super) refusing_condition: Option<(Arc<Expression>, Option<String>)>,
@@ -202,8 +203,8 @@ impl AdmitHooks for ReplayHooks<'_> {
         (self.steps.host, self.steps.path) = (checked.head.host().to_string(), checked.path.text.to_string());
     }
 
-    /// Finds the route of a sampled request. A condition on a hidden value is never met here, so the routes that were passed over for that
-    /// reason are looked at again.
+    /// Finds the route of a sampled request. A match condition on a value that was redacted from the sample is never met here, so the
+    /// routes that were passed over for that reason are looked at again.
     fn find_route<'t>(&mut self, table: &'t RoutingTable, ask: &RoutingRequest<'_>) -> Option<&'t Arc<Route>> {
         let mut passed_over = HiddenConditions { request: self.request, routes: Vec::new() };
         let found = table.find(ask, &mut passed_over);
@@ -353,7 +354,7 @@ fn may_find_credential(provider: &AuthProvider, request: &SampledRequest) -> boo
         || (provider.cookie.is_some() && request.headers.contains(&header::COOKIE))
 }
 
-/// The routes that do not match because of a value that the sample lacks, best first.
+/// The routes that a sampled request does not match because a value was not recorded with it, best match first.
 struct HiddenConditions<'a> {
     request: &'a SampledRequest,
     routes: Vec<(Arc<Route>, String)>,

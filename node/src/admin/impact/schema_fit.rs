@@ -20,8 +20,8 @@ use std::{
 const DEPTH_MAX: usize = 150;
 const STEPS_MAX: usize = 50_000;
 
-/// The JSON Schema keywords that cannot be checked against a sampled body's shape: they depend on sibling keywords, or on names and order,
-/// which a shape lacks.
+/// The JSON Schema keywords that cannot be checked against a sampled body's shape (its structure, without values): they depend on sibling
+/// keywords, or on names and order, which a shape lacks.
 const OF_OBJECTS: [&str; 6] =
     ["patternProperties", "propertyNames", "dependentSchemas", "dependentRequired", "dependencies", "unevaluatedProperties"];
 const OF_LISTS: [&str; 6] = ["prefixItems", "additionalItems", "contains", "minContains", "maxContains", "unevaluatedItems"];
@@ -39,7 +39,8 @@ pub(super) struct Fit {
     pub(super) open: Vec<OpenRule>,
 }
 
-/// A way in which a body violates its schema. Paths have only names of the schema, and `*` for others. The path of the whole body is empty.
+/// A way in which a request body violates its JSON Schema. Paths contain only property names that occur in the schema, and `*` for others.
+/// The path of the whole body is empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Fault {
     Missing(String),
@@ -51,7 +52,7 @@ pub(super) enum Fault {
 pub(super) struct OpenRule {
     pub(super) path: String,
     pub(super) keyword: String,
-    /// The memory address of the part of the body's shape that the rule applies to.
+    /// Identifies the part of a sampled body's structure that the schema rule applies to, by its memory address.
     part: usize,
     value: Value,
 }
@@ -106,7 +107,7 @@ impl Schema {
         Self { root, digests: RefCell::default() }
     }
 
-    /// Checks the shape of a body against this schema. `salt` is the salt of the shape's hashes.
+    /// Checks a sampled body's shape (its structure and types) against this JSON Schema. `salt` is the salt of the hashes in the shape.
     pub(super) fn fit(&self, shape: &Shape, salt: u64) -> Fit {
         let mut walk = Walk { schema: self, salt, steps: 0, depth: 0 };
         let fit = walk.fit(&self.root, shape, "");
@@ -175,7 +176,7 @@ struct Walk<'s> {
     depth: usize,
 }
 
-/// A subschema, with the part of a body's shape that is checked against it and the path of that part.
+/// A JSON subschema, with the part of a sampled body's structure that is checked against it and the path of that part.
 #[derive(Clone, Copy)]
 struct Place<'p> {
     schema: &'p Value,

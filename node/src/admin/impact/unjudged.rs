@@ -1,4 +1,5 @@
-//! Names the changes of a draft that a replay does not show, because it ends before an endpoint is chosen and asked.
+//! Names the configuration changes whose effect replaying sampled requests cannot show, because a replay ends before an endpoint is chosen
+//! and called.
 
 use config::{ColdCollect as _, GatewayConfig, Route, ServiceConfig};
 use std::collections::{BTreeSet, HashMap};

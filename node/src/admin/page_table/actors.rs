@@ -1,4 +1,4 @@
-//! The entries for actors and drills.
+//! The admin API paths for actors (supervised background tasks) and drills (injected faults).
 
 use super::{AdminPage, NODE, get, operations, post};
 use api::actors::DrillRequest;

@@ -1,4 +1,4 @@
-//! The entries for providers, certificates, the tokens of operators, and the audit log.
+//! The admin API paths for authentication providers, certificates, the tokens of operators, and the audit log.
 
 use super::{ADMINS, AdminPage, CLIENTS, GUARDED, LIST, NODE, ONCE, PageChanges, TOKENS, WAIT, delete, get, operations, post};
 use api::auth::{LogoutOrder, NewToken};

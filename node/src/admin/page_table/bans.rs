@@ -1,4 +1,4 @@
-//! The entries for bans.
+//! The admin API paths for bans of addresses and clients.
 
 use super::{AdminPage, NODE, get, operations, post};
 use api::bans::{BanOrder, BannedCaller};

@@ -1,4 +1,4 @@
-//! The entries for the cache.
+//! The admin API paths for the response cache.
 
 use super::{AdminPage, CLUSTER, NODE, OF_DOCUMENTS, get, operations, post};
 use api::cache::PurgeOrder;

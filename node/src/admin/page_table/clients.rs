@@ -1,4 +1,4 @@
-//! The entries for clients, their API keys, and users.
+//! The admin API paths for clients, their API keys, and users.
 
 use super::{AdminPage, CLIENTS, GUARDED, LIST, NODE, ONCE, PageChanges, SOME, WAIT, delete, get, operations, patch, post};
 use api::clients::{

@@ -1,10 +1,10 @@
-//! The entries for the console: its files and its sessions.
+//! The admin API paths for the web console: its files and its sessions.
 
 use super::{AdminPage, CLUSTER, NODE, PageChanges, PageScope, SOME, delete, get, operations, post};
 use api::console::{ConsoleCodeRequest, DemoRequest, RedeemedCode};
 
 const BROWSER: AdminPage = AdminPage { scope: PageScope::Browser, changes: PageChanges::Nothing, ..NODE };
-/// The template for the console's own pages, which any operator may use.
+/// The defaults for the web console's own admin API paths, which any operator may use.
 const SESSION: AdminPage = AdminPage { read_roles: SOME, write_roles: SOME, changes: PageChanges::Nothing, ..CLUSTER };
 
 pub(super) fn pages() -> Vec<AdminPage> {

@@ -1,4 +1,4 @@
-//! The entries for documents, and for the routes, services and limits in them.
+//! The admin API paths for configuration documents, and for the routes, services and limits in them.
 
 use super::{AdminHandler, AdminOperation, AdminPage, CLUSTER, LIST, NODE, PageChanges, delete, get, operations, post};
 use crate::documents::spec::PartKind::{Limit, Route, Service};

@@ -1,4 +1,4 @@
-//! The entries for limits.
+//! The admin API paths for rate limits, quotas and concurrency limits.
 
 use super::{AdminPage, LIST, NODE, PageScope, get, operations, post};
 use api::limits::LimitKeyToReset;

@@ -1,4 +1,4 @@
-//! The entries for the members of the cluster.
+//! The admin API paths for the members of the cluster.
 
 use super::{AdminPage, CLUSTER, LIST, NODE, get, operations, post};
 use api::members::{GoneMembers, JoinRequest, LeaveRequest};

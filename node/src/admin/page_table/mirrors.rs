@@ -1,4 +1,4 @@
-//! The entries for mirrors.
+//! The admin API paths for traffic mirroring.
 
 use super::{AdminPage, CLUSTER, NODE, get, operations};
 

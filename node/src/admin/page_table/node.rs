@@ -1,4 +1,4 @@
-//! The entries for the health, the metrics and the configuration of the node.
+//! The admin API paths for the health, the metrics and the configuration of the node.
 
 use super::{AdminPage, HEALTH, NODE, PageChanges, get, operations, post};
 use crate::admin::{explain::ExplainRequest, health::HealthProbe};

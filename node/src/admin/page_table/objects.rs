@@ -1,4 +1,4 @@
-//! The entry for objects of Kubernetes.
+//! The admin API path for Kubernetes objects.
 
 use super::{AdminPage, NODE, PageChanges, operations, post};
 use api::documents::ObjectsDraft;

@@ -1,4 +1,4 @@
-//! The entries for the list of problems.
+//! The admin API paths for the list of current health problems.
 
 use super::{AdminPage, CLUSTER, NODE, get, operations};
 

@@ -1,4 +1,4 @@
-//! The entries for queues.
+//! The admin API paths for message queues.
 
 use super::{AdminPage, CLUSTER, NODE, OF_DOCUMENTS, get, operations, post};
 use api::queues::{AbsentNode, ChosenMessages, MoveTarget};

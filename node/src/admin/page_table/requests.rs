@@ -1,4 +1,4 @@
-//! The entries for recent requests and events.
+//! The admin API paths for recent requests and events.
 
 use super::{AdminPage, CLUSTER, EVENTS, NODE, REQUESTS, get, operations};
 

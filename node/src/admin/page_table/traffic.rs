@@ -1,4 +1,4 @@
-//! The entries for traffic, and the summaries on the first page of the console.
+//! The admin API paths for traffic statistics, and for the summaries on the first page of the web console.
 
 use super::{AdminPage, CLUSTER, NODE, get, operations};
 

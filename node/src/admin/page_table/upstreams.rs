@@ -1,4 +1,4 @@
-//! The entries for services and their endpoints.
+//! The admin API paths for services and their endpoints.
 
 use super::{AdminPage, CLUSTER, NODE, get, operations, post};
 use api::upstreams::{DrainRequest, UndrainRequest};

@@ -1,4 +1,4 @@
-//! The entries for usage and for the callers of versions.
+//! The admin API paths for clients' usage statistics, and for the callers of each API version.
 
 use super::{AdminPage, CLIENTS, CLUSTER, NODE, get, operations};
 

@@ -17,7 +17,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// The most subjects and nodes that a finding names.
+/// The most affected resources, and the most nodes, that a problem summary in `shoal status` names.
 const NAMES_MAX: usize = 4;
 
 /// The most nodes whose differing causes are listed when their reports of one problem are merged.
@@ -74,7 +74,7 @@ fn join(known: &mut NodeProblem, other: NodeProblem) {
     }
 }
 
-/// Summarizes problems of one kind as a finding. `problems` must not be empty.
+/// Summarizes health problems of one kind as one entry for `shoal status` and the console. `problems` must not be empty.
 fn finding(problems: &[NodeProblem]) -> Finding {
     let detail = |NodeProblem { subject, cause, nodes, for_s, .. }: &NodeProblem| {
         let place = if *nodes == [subject.as_str()] { String::new() } else { format!(" at {}", few(nodes.iter())) };

@@ -1,4 +1,5 @@
-//! Decides what the requests that have failed, were slow or were refused mean. What callers can cause by themselves is only ever a note.
+//! Derives the node's health problems from recent failed, slow and refused requests. Anything that callers can cause by themselves is
+//! reported only as a note.
 
 use crate::{admin::traffic::counted_routes, node::Node};
 use data_plane::{
@@ -13,7 +14,7 @@ use std::{collections::BTreeMap, time::Duration};
 /// A route has a problem if at least one in so many of its responses is a server error.
 const ERRORS_ONE_IN: u64 = 20;
 
-/// The number of recent failures of one subject that counts as a problem.
+/// The number of recent failures of one resource, such as a route or a listener, that counts as a health problem.
 const FAILURES_MIN: u64 = 5;
 
 /// The number of recent failed logins that counts as a problem. It is low because logins are rare.

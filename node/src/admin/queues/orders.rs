@@ -21,7 +21,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-/// The most times that members are polled for the end of a queue order, each time for a second.
+/// The most times that members are polled for the end of an operator's command on a message queue, each time for a second.
 const ROUNDS_MAX: usize = 12 * 3_600;
 
 /// A member's result of a command on a queue, or why that is not known. `None` if the member has no such queue.
@@ -66,7 +66,8 @@ impl AdminRequest<'_> {
     }
 }
 
-/// Carries out a queue order on all members. A queue may have files on some members only, and those also while it is in a broker.
+/// Runs an operator's command on a message queue at all members. Only some members may have files of the queue, and they may have them even
+/// while the queue is stored in a broker.
 pub(in crate::admin) async fn order_all(node: &Arc<Node>, mut order: QueueOrder) -> Result<QueueOrderReport, AdminError> {
     if let QueueAction::Forget(name) = &order.action {
         return forget(node, name, &order.queue).await;
@@ -94,7 +95,8 @@ pub(in crate::admin) async fn order_all(node: &Arc<Node>, mut order: QueueOrder)
     Ok(QueueOrderReport { nodes, silent })
 }
 
-/// Sends a queue order to all members, and polls those that are still working on it. This node's answer comes first.
+/// Sends an operator's command on a message queue to all members, and polls those that are still working on it. This node's answer comes
+/// first.
 async fn order_members(node: &Node, own_name: Arc<str>, order: &QueueOrder) -> Vec<(Arc<str>, OrderAnswer)> {
     let of_others = async {
         let Some(cluster) = &node.cluster_node else { return BTreeMap::new() };
@@ -124,7 +126,8 @@ fn read_answer(page: Value) -> OrderAnswer {
     serde_json::from_value(page).map_err(|error| error.to_string())
 }
 
-/// Carries out a queue order at the broker. All nodes share the broker, so only one does it. `None` if no broker is concerned.
+/// Carries out an operator's queue command at the message broker. All nodes share the broker, so only one does it. `None` if no broker is
+/// concerned.
 async fn order_broker(node: &Arc<Node>, config: Option<Arc<QueueConfig>>, order: &QueueOrder) -> Option<QueueOrderResult> {
     let queue = node.requests.queues.get(&order.queue)?;
     let node = node.clone();
@@ -171,7 +174,7 @@ fn stream<'a>(node: &'a Node, queue: &'a Queue) -> RedisQueue<'a> {
     RedisQueue { store: &node.outbound.redis_queues, queue, world: &*node.world }
 }
 
-/// Applies an order to the dead letters in a queue's broker, which is Redis unless there is a `config`.
+/// Applies an operator's command to the dead letters in a queue's broker, which is Redis unless there is a `config`.
 async fn visit_dead_letters(
     node: &Node,
     queue: &Arc<Queue>,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(super) struct ActorWatch {
-    /// Restarts of all actors together. While they stay the same, no actor is looked at.
+    /// The total restart count of all actors at the last check. While it stays the same, single actors are not checked.
     total: u64,
     /// The restart count of each actor that was ever restarted.
     restarts: BTreeMap<ActorPath, u64>,

@@ -21,7 +21,7 @@ pub(super) struct EndpointWatch {
 struct EndpointOutage {
     since: Instant,
     reported: Vec<EndpointVerdict>,
-    /// The last round in which the service still had the endpoint.
+    /// The number of the last periodic check in which the service still had the endpoint.
     round: u64,
 }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 /// Time between two checks, by which a pause may be longer than reported.
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Shorter pauses are not reported: a busy machine has them, and no member counts as gone for them.
+/// The shortest pause of the node's process that is reported. A busy machine has shorter ones, and they make no member count as gone.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

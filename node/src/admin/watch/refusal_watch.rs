@@ -20,7 +20,7 @@ pub(super) struct RefusalWatch {
 struct Refusals {
     counted: u64,
     burst: Option<RefusalBurst>,
-    /// The last round in which the limit was there.
+    /// The number of the last periodic check in which the limit was still configured.
     round: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Decides when the views of members are reported as different: not at once, because news take some seconds to reach all.
+//! Decides when to report that members disagree about the cluster's membership: not at once, because gossip takes some seconds to reach all
+//! of them.
 
 use cluster::{
     member::{ClusterView, Member},
@@ -9,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long views must differ, or agree again, before that is reported.
+/// How long the nodes' views of the cluster's membership must differ, or agree again, before that is reported.
 const SETTLED: Duration = Duration::from_secs(10);
 
 /// The most "A does not see B" pairs of members that an event names. Further ones are only counted.
@@ -26,7 +27,7 @@ pub(super) struct ViewWatch {
 }
 
 impl ViewWatch {
-    /// Returns whether the members' views differ, once that has changed and settled. Otherwise returns `None`.
+    /// Returns whether the nodes' views of the cluster's membership differ, once that has changed and settled. Otherwise returns `None`.
     pub(super) fn update(&mut self, differ: bool, now: Instant) -> Option<bool> {
         if differ == self.is_reported {
             self.changed = None;

@@ -60,7 +60,7 @@ impl DemoNetwork {
     }
 }
 
-/// The real world, but with the simulated network, as seen from one region.
+/// The real clock and I/O (`World`) for the demo nodes of one region, but with the simulated network between regions.
 pub(super) struct RegionWorld {
     pub(super) world: Arc<dyn World>,
     pub(super) region: &'static str,

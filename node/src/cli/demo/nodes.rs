@@ -32,8 +32,9 @@ const OWN_FILE: &str = include_str!("node.toml");
 /// The file by which a node claims its `state_dir`.
 const LOCK_FILE: &str = "node.lock";
 
-/// How long the start waits for all nodes to serve the documents, and how often it looks.
+/// How long the demo's start waits for all nodes to serve the configuration documents.
 const SERVED_MAX: Duration = Duration::from_secs(10);
+/// How often the demo's start checks whether all nodes serve the configuration documents.
 const SERVED_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long a kill waits for the node's threads.
@@ -123,7 +124,7 @@ impl DemoCluster {
         Ok(())
     }
 
-    /// Waits until all nodes serve what the first one does. A node that takes too long follows later.
+    /// Waits until all demo nodes serve the same configuration revision as the first one. A node that takes too long follows later.
     pub(super) async fn until_alike(&self) {
         let revisions = || self.nodes.iter().filter_map(|seat| seat.node.as_ref()).map(|(running, _)| running.gateway().revision.clone());
         let alike = async {

@@ -36,11 +36,11 @@ const ACCEPT_REST: Duration = Duration::from_millis(50);
 pub(super) enum DemoService {
     /// One of the catalog's two endpoints.
     Catalog(u8),
-    /// The catalog's next version, which sends the item as a number.
+    /// The next version of the demo's catalog service, whose responses have the item as a number.
     CatalogNext,
     /// One of two versions of the orders service.
     Orders(u8),
-    /// Returns how many requests it has had.
+    /// The demo's search service, which responds with the number of requests that it has received.
     Search,
     /// Returns the request that it got, as text.
     Echo,

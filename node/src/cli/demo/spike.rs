@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 pub(super) const SPIKE: u32 = 300;
 pub(super) const SPIKE_FOR: Duration = Duration::from_secs(60);
 
-/// The critical route and the less important one.
+/// The routes that the demo's traffic spike calls: a critical one and a less important one.
 pub(super) const SPIKE_ROUTES: [&str; 2] = ["checkout", "browse"];
 
 /// The most requests of a spike that wait for their response. Further ones are not sent.

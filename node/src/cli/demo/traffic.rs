@@ -17,7 +17,7 @@ use std::{
 };
 use tokio::time::MissedTickBehavior;
 
-/// How long the caller waits before it connects again.
+/// How long the demo's traffic generator waits before it connects again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The number of responses by the first digit of their status.

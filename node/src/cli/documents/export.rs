@@ -137,8 +137,8 @@ fn written_earlier(folder: &Path, context: &CliContext) -> BTreeSet<PathBuf> {
     ::config::strip_bom(&text).lines().filter_map(unedited).collect()
 }
 
-/// The files and entries that an export would replace, although neither the cluster nor the last export has them. Of a directory that an
-/// earlier release has exported, that cannot be told.
+/// Returns the local edits that `shoal config export` would overwrite: files and index entries that neither the cluster nor the last export
+/// has. They cannot be detected in a directory that an earlier release has exported.
 fn unapplied_edits(folder: &Path, Served { index, files }: &Served, unedited: &BTreeSet<PathBuf>, context: &CliContext) -> Vec<String> {
     let disk = context.world.disk();
     let listed = disk.read(&folder.join(INDEX));
@@ -188,7 +188,7 @@ impl ConfigSource for FolderAfter<'_> {
     }
 }
 
-/// The files of a document as the admin API gives it.
+/// Decodes and validates the files of a configuration document from an admin API response.
 pub(super) fn content_of(document: &RevisionWithFiles, admin: &AdminClient) -> Result<DocumentContent, CliError> {
     let files = DocumentFiles { main: document.main.clone().unwrap_or_default(), files: document.files.clone().unwrap_or_default() };
     files.decode().filter(|content| content.validate().is_ok()).ok_or_else(|| admin.version_mismatch("no files with relative paths"))

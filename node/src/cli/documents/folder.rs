@@ -107,7 +107,8 @@ fn read(args: &DraftArgs, admin: &AdminClient, context: &CliContext, terminal: &
     Ok(folder)
 }
 
-/// Returns the directory's change as it is sent: it expects the revisions that a dry run has found, if there was one.
+/// Returns the request that applies a directory of configuration documents. After a dry run, it requires each document to still be at the
+/// revision that the dry run has found.
 pub(super) fn expecting(folder: &Folder, dry_run: Option<&ChangeReport>) -> Folder {
     let found = dry_run.into_iter().flat_map(|report| report.documents.iter().flatten());
     let expect = found.map(|it| (it.document.clone(), it.served_revision().unwrap_or(NO_REVISION).into())).collect();

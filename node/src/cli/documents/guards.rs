@@ -1,4 +1,4 @@
-//! Decides from the dry run of a change whether a pipeline has to stop.
+//! Decides from the dry run of a configuration change whether a deployment pipeline has to stop.
 
 use crate::cli::{CliError, Exit, error};
 use api::documents::{ChangeReport, DraftImpact, FindingKind, NO_REVISION};
@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 #[derive(Default, Clone, Copy)]
 pub(super) struct Guards<'a> {
-    /// The revisions that documents have to be at.
+    /// The revision that each configuration document must be at for the change to proceed.
     pub(super) expected: Option<&'a BTreeMap<Arc<str>, String>>,
     pub(super) stops_if_harmful: bool,
     /// The cluster members that need not report what the change would do with their recent requests.

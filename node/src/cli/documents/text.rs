@@ -1,4 +1,4 @@
-//! The answers about documents as text for a terminal.
+//! Formats the admin API's responses about configuration documents as text for a terminal.
 
 use crate::{
     cli::table::aligned,

@@ -1,4 +1,5 @@
-//! What all commands that change a record print: the result, the members that have it, and the exit code if some do not.
+//! The output of commands that change a replicated record, such as an API key: the result, the members that have the change, and the exit
+//! code if some do not.
 
 use super::text::{minute, or_dash};
 use crate::cli::{CliError, Exit, OutputFormat, Terminal, admin_client::Received, count};

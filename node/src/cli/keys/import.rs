@@ -38,14 +38,15 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-/// The size of the keys in one request, below what a node accepts.
+/// The most bytes of API keys in one import request, which is less than a node accepts.
 const BATCH_BYTES: usize = 60_000;
 
 /// The longest file, in bytes.
 const FILE_MAX: u64 = 64 << 20;
 
-/// How many rows are shown for each kind of change, and how many errors of rows.
+/// How many example rows an API key import shows for each kind of change.
 const EXAMPLES: usize = 5;
+/// How many errors in rows an API key import shows.
 const PROBLEMS: usize = 20;
 
 /// What an import can do to a key, and the words for it.
@@ -82,16 +83,16 @@ pub(in crate::cli) struct Args {
     output: OutputFormat,
 }
 
-/// What the node would do with a file of keys.
+/// The result of an import's dry run: what the node would do with a file of API keys.
 #[derive(Default)]
 struct ImportPreview {
-    /// For each outcome, the number of its keys and some examples.
+    /// For each import outcome, such as unchanged, the number of API keys and some examples.
     outcomes: BTreeMap<KeyOutcome, (usize, Vec<String>)>,
-    /// Rows for which the node has something to write.
+    /// The imported API keys for which the node has a change to store.
     writes: Vec<KeyToImport>,
     /// Ids of all keys of the file.
     ids: BTreeSet<String>,
-    /// What the node knows of each row's client, in the order of the rows.
+    /// What the node knows of the client of each imported API key, in the order of the file's rows.
     clients: Vec<KnownClient>,
     problems: Vec<RowProblem>,
     warnings: BTreeSet<String>,
@@ -101,11 +102,11 @@ struct ImportPreview {
 #[derive(Serialize)]
 struct ImportSummary {
     keys: usize,
-    /// Valid keys of the source that the file does not have.
+    /// The number of valid API keys that were imported from the same source earlier, and that the file does not have.
     missing: usize,
     dry_run: bool,
     held_by: Option<RecordHolders>,
-    /// The number of keys with each outcome.
+    /// The number of API keys with each import outcome, such as unchanged.
     #[serde(flatten)]
     outcomes: BTreeMap<&'static str, usize>,
 }
@@ -207,7 +208,7 @@ fn refused(message: String, help: Option<&str>) -> CliError {
     CliError { exit: Exit::Failed, code: error::KEY_IMPORT, message, help: help.map(String::from) }
 }
 
-/// Prints what is wrong with the rows, and fails if anything is.
+/// Prints the errors in the rows of an imported API key file, and fails if there are any.
 fn reject_problems(name: &str, problems: &[RowProblem], terminal: &mut Terminal<'_>) -> Result<(), CliError> {
     if problems.is_empty() {
         return Ok(());
@@ -232,7 +233,7 @@ fn renaming_warning(rows: &[KeyRow]) -> Option<String> {
     Some(format!("client `{written}` is called `{name}` here{others}, because names are used in headers and paths"))
 }
 
-/// Asks the node what it would do with each row.
+/// Asks the node, in a dry run, what importing each API key would change.
 fn ask_node(args: &Args, rows: &[KeyRow], context: &CliContext) -> Result<ImportPreview, CliError> {
     let mut preview = ImportPreview::default();
     let sent: Vec<KeyToImport> = rows.iter().map(KeyRow::key_to_import).collect();
@@ -320,7 +321,7 @@ impl ImportPreview {
         self.add(outcome, format!("{} of {}", row.place, row.client));
     }
 
-    /// One line for each outcome, with examples if there are any to look at.
+    /// Formats one line for each import outcome with its number of API keys, and optionally examples of those that are not unchanged.
     fn text(&self, with_examples: bool) -> String {
         let line = |(outcome, words): &(KeyOutcome, &str)| {
             let (count, examples) = self.outcomes.get(outcome)?;

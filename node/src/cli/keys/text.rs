@@ -1,4 +1,4 @@
-//! Keys, clients and conflicts as text.
+//! Formats API keys, clients, and conflicts between concurrent changes of them as text.
 
 use crate::cli::table::aligned;
 use api::clients::{
@@ -62,7 +62,7 @@ pub(super) fn conflicts_text(conflicts: &[RecordConflict]) -> String {
     aligned(&std::iter::once(head).chain(conflicts.iter().map(row)).collect::<Vec<_>>())
 }
 
-/// Formats the overwritten and the present value of a conflict, as in `plan "silver" to "gold"`.
+/// Formats the overwritten and the present value of a write conflict on an API key or client, as in `plan "silver" to "gold"`.
 fn difference(RecordConflict { lost, won, .. }: &RecordConflict) -> String {
     let differ: BTreeSet<&String> = [lost, won].into_iter().filter_map(Value::as_object).flat_map(Map::keys).cold_collect();
     let shown = |value: &Value| if value.is_null() { "none".to_string() } else { value.to_string() };

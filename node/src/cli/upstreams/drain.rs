@@ -1,4 +1,4 @@
-//! `shoal upstreams drain` and `undrain`, which say at which nodes their order holds.
+//! `shoal upstreams drain` and `undrain`: take an endpoint out of load balancing or put it back, and report on which nodes that applies.
 
 use crate::cli::cluster_pages::report_silent;
 use crate::cli::{
@@ -120,7 +120,7 @@ impl EndpointArgs {
 #[derive(Default)]
 struct EndpointUse {
     active_requests: u64,
-    /// One phrase for each node that uses the endpoint, or may do so.
+    /// Why the drain is not complete: one phrase for each node that uses the endpoint, or may do so.
     obstacles: Vec<String>,
 }
 

@@ -1,5 +1,5 @@
-//! Chooses the configuration with which a node starts: the current documents, or earlier ones if it has crashed with those or can serve
-//! none of them.
+//! Chooses the configuration with which a node starts: the current configuration documents, or earlier ones if it has crashed with those or
+//! can serve none of them.
 
 use super::{Hold, HoldCause, Serving, ServingState, Unprepared};
 use crate::documents::composer::{Composer, Version};
@@ -90,7 +90,7 @@ impl Composer {
         ServingState { served, hold, ..ServingState::default() }
     }
 
-    /// Returns the version that was served where the latest change was made, just before that change.
+    /// Returns the configuration version that was served just before the latest change, at the node through which that change was made.
     fn before_latest_change(&self, current: &Version, now: Instant) -> Option<Arc<Version>> {
         let list = self.library.list_before(current.merged.heads.latest()?)?;
         (!list.is_empty()).then(|| self.earlier(list, now))

@@ -1,5 +1,5 @@
-//! Handles documents that the node cannot serve as stored: finds those whose parts cannot be prepared, denies access to anything that only
-//! their current versions protect, and reports them. `config::HeldDocuments` decides what happens to each.
+//! Handles configuration documents that the node cannot serve as stored: finds those whose parts cannot be prepared, denies access to
+//! anything that only their current versions protect, and reports them. `config::HeldDocuments` decides what happens to each.
 
 use super::Hold;
 use crate::documents::{Documents, composer::Version};
@@ -8,7 +8,7 @@ use data_plane::live::start_error::StartError;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The most failures to prepare a document that are worked around. Each costs one more assembly.
+/// The most failures to prepare a configuration document that are worked around. Each costs one more assembly of the configuration.
 const UNPREPARED_MAX: usize = 64;
 
 /// The configuration documents with a service or provider that could not be prepared, each with the reason, such as a file without a key.
@@ -16,7 +16,8 @@ const UNPREPARED_MAX: usize = 64;
 pub(crate) struct Unprepared(Vec<(Arc<str>, String)>);
 
 impl Unprepared {
-    /// Records a document that could not be prepared. Returns whether another attempt can do without it.
+    /// Records a configuration document that could not be prepared. Returns whether another attempt to build the configuration can do
+    /// without it.
     pub(in crate::documents) fn note(&mut self, error: &StartError, changed: &[Arc<str>]) -> bool {
         let StartError::InDocument { document, .. } = error else { return false };
         let is_open = self.0.iter().filter(|(name, _)| name == document).count() < 2;
@@ -59,8 +60,8 @@ pub(crate) fn held_sentence(document: &str, is_closed: bool, why: &str) -> Strin
 }
 
 impl Documents {
-    /// If the node serves outdated documents, closes what only the newer ones protect. Also logs the documents that it holds back. Call it
-    /// whenever the served or `wanted` version may have changed.
+    /// If the node serves outdated configuration documents, denies access to what only the newer ones protect. Also logs the documents that
+    /// it cannot serve. Call it whenever the served or `wanted` version may have changed.
     pub(super) async fn follow_held(self: &Arc<Self>, wanted: &Arc<Version>) {
         let snapshot = self.node.snapshot.load_full();
         let hold = self.serving.state().hold.clone();

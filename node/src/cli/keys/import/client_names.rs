@@ -13,19 +13,20 @@ use std::collections::BTreeMap;
 const NAME_MAX: usize = 64;
 const NOTE_MAX: usize = 1_000;
 
-/// Bytes of the hash in a name. Callers that choose their own names cannot find one with the hash of another.
+/// The length in bytes of the hash that makes an imported client's name unique. It is long enough that callers that choose their own names
+/// cannot find a collision with another's.
 const HASH_BYTES: usize = 8;
 
 /// The name of a client in an imported file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct SourceName {
-    /// The name in the file, as one line that fits into a note.
+    /// The client's name as the imported file has it, as one line that fits into the client's note.
     pub(super) written: String,
-    /// A name for the client that no other name of the file gives.
+    /// The client name with a hash of the imported name, so that no other name in the imported file maps to it.
     pub(super) hashed: String,
 }
 
-/// What the node knows of a row's key, and of the client that the row asks for.
+/// What the node knows of an API key that is being imported, and of the client that the file assigns it to.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KnownClient {
     /// The client that has the key now.
@@ -66,13 +67,14 @@ impl SourceName {
 /// A name in the imported file that competes with others for the same client name.
 struct Claim<'a> {
     name: &'a SourceName,
-    /// Whether a key of this name already belongs to the preferred client, and whether one belongs to the client with the hashed name.
+    /// Whether an API key of this imported name already belongs to the client with the preferred name. `holds_hashed` says the same for the
+    /// client whose name has a hash appended.
     holds_preferred: bool,
     holds_hashed: bool,
 }
 
-/// Gives a row the hashed client name if its preferred name belongs to another. `known` has an entry for each row. Returns whether any
-/// changed.
+/// Resolves collisions of client names in an API key import: a row whose preferred name is taken gets the name with a hash appended.
+/// `known` has an entry for each row. Returns whether any row changed.
 pub(super) fn assign(rows: &mut [KeyRow], known: &[KnownClient]) -> bool {
     let mut wanted = BTreeMap::<&str, (&KnownClient, BTreeMap<&str, Claim<'_>>)>::new();
     for (row, known) in rows.iter().zip(known) {
@@ -93,7 +95,7 @@ pub(super) fn assign(rows: &mut [KeyRow], known: &[KnownClient]) -> bool {
     has_changed
 }
 
-/// Decides which name of the file, if any, gets the client named `client`.
+/// Decides which of the competing owner names in an imported API key file, if any, gets the client named `client`.
 fn owner<'a>(client: &str, known: &KnownClient, claims: &BTreeMap<&str, Claim<'a>>) -> Option<&'a SourceName> {
     if let Some(claim) = claims.get(client) {
         return Some(claim.name);

@@ -1,4 +1,4 @@
-//! A file with keys in any of the formats that are understood.
+//! Reads a file of API keys to import, in any of the supported formats.
 
 use super::{
     key_state::KeyState,

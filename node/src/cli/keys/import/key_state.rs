@@ -13,12 +13,12 @@ pub(super) enum KeyState {
     ShutOff(String),
 }
 
-/// What "yes" means in a column.
+/// Whether "yes" in a column of an imported file means that the API key is enabled or disabled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum StateColumn {
-    /// "Yes" means that the key works, as in `enabled` and `status`.
+    /// "Yes" means that the imported API key is enabled, as in the columns `enabled` and `status`.
     Works,
-    /// "Yes" or a time means that the key does not work, as in `revoked` and `revoked_at`.
+    /// "Yes" or a time means that the imported API key is disabled, as in the columns `revoked` and `revoked_at`.
     IsShutOff,
 }
 
@@ -82,7 +82,7 @@ impl StateColumn {
         (SHUT_OFF.contains(&stem) || !is_flag && SHUT_OFF_TIMES.contains(&stem)).then_some(Self::IsShutOff)
     }
 
-    /// Whether the key works according to this value. `None` if the value is not understood.
+    /// Whether an imported API key is enabled according to this value of the column. `None` if the value is not understood.
     pub(super) fn works(self, text: &str) -> Option<bool> {
         let word = &*text.to_lowercase();
         let is_time = || word.len() >= 8 && word.starts_with(|letter: char| letter.is_ascii_digit());

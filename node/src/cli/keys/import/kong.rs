@@ -33,10 +33,10 @@ const LIFETIME_MAX: u64 = 1_000_000_000;
 struct Export<'a> {
     consumers: Consumers<'a>,
     access: KongAccess<'a>,
-    /// The groups of consumers, by id or name, that are not listed with the consumer itself.
+    /// The `acl` groups of Kong consumers, by consumer id or name, that are not listed with the consumer itself.
     groups: BTreeMap<&'a str, BTreeSet<&'a str>>,
     has_groups: bool,
-    /// Each key with its consumer.
+    /// Each API key of the Kong export, with its consumer if the key is nested in one.
     keys: Vec<(&'a Value, Option<&'a Value>)>,
 }
 
@@ -88,7 +88,7 @@ pub(super) fn read(documents: &[Value], written: Duration) -> Result<KeyFile, St
 }
 
 impl<'a> Export<'a> {
-    /// Adds an item of the admin API, and returns its kind.
+    /// Adds an item from a response of Kong's admin API, and returns its kind, such as `keys`.
     fn add(&mut self, item: &'a Value) -> Option<&'static str> {
         if item["key"].is_string() {
             self.keys.push((item, None));
@@ -102,7 +102,7 @@ impl<'a> Export<'a> {
         if self.consumers.add(item) { Some("consumers") } else { self.access.add_item(item) }
     }
 
-    /// Adds a dump of decK or a declarative configuration.
+    /// Adds the API keys, consumers and plugins of a Kong decK dump or declarative configuration.
     fn add_declared(&mut self, document: &'a Value) {
         self.access.add_declared(document);
         for consumer in list(document, "consumers") {
@@ -160,7 +160,7 @@ impl<'a> Export<'a> {
     }
 }
 
-/// What all keys of a consumer have in common.
+/// What all API keys of a Kong consumer have in common.
 struct KeyOwner<'a> {
     name: SourceName,
     reference: Option<&'a str>,
@@ -197,7 +197,7 @@ impl<'a> KeyOwner<'a> {
 }
 
 impl<'a> Consumers<'a> {
-    /// Adds an item if it is a consumer, and returns whether it is one.
+    /// Adds an item of a Kong export if it is a consumer, and returns whether it is one.
     fn add(&mut self, item: &'a Value) -> bool {
         let is_consumer = !item["username"].is_null() || !item["custom_id"].is_null();
         if is_consumer {

@@ -1,4 +1,4 @@
-//! One key of a file: what its columns mean, and which values they may have.
+//! One row of an imported API key file: what its columns mean, and which values they may have.
 
 use super::{
     client_names::SourceName,
@@ -19,7 +19,7 @@ use std::fmt;
 /// The longest key, in bytes. Callers send it in a header.
 const KEY_MAX: usize = 1_024;
 
-/// A column of a table, or a member of a JSON object.
+/// A field of an imported API key: a column of a table, or a member of a JSON object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Column {
     Key,
@@ -30,12 +30,12 @@ pub(super) enum Column {
     Plan,
     Expires,
     Networks,
-    /// A column that says whether the key works. A file may have several.
+    /// A column that says whether the imported API key is enabled. A file may have several.
     State(StateColumn),
 }
 
 impl Column {
-    /// The end of the warning about a column that is not used.
+    /// Returns the hint, if any, to append to the warning about a column that the API key import ignores.
     pub(super) fn advice(unused: &str) -> &'static str {
         if StateColumn::is_suggested_by(unused) { "; if it says whether a key works, name it `enabled` or `disabled`" } else { "" }
     }
@@ -106,7 +106,7 @@ pub(super) struct KeyRow {
     pub(super) unclear_column: Option<String>,
 }
 
-/// What is wrong with a row, and where.
+/// What is wrong with a row of an imported API key file, and where.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RowProblem {
     pub(super) place: String,

@@ -77,7 +77,8 @@ fn rows(text: &str, separator: u8) -> impl Iterator<Item = NumberedRow> {
     })
 }
 
-/// Returns a message if the last row, which has no line end, is cut off. Many programs write none, so the row has to look incomplete.
+/// Returns a message if an imported table without a final newline is truncated. Many programs write no final newline, so the last row also
+/// has to look incomplete.
 pub(super) fn find_cut(rows: &[KeyRow], number: u64, is_short: bool) -> Option<String> {
     let (last, others) = rows.split_last()?;
     let lengths: BTreeSet<Option<usize>> = others.iter().map(|row| row.length).cold_collect();

@@ -17,7 +17,7 @@ pub(super) fn is_yaml(text: &str) -> bool {
     ["%YAML", "---", "- "].iter().any(|begin| first.starts_with(begin)) || first.ends_with(':') || first.contains(": ")
 }
 
-/// Returns the documents of the text. An error quotes no line, because a line may have a key.
+/// Parses the YAML documents of the text. An error quotes no line, because a line may contain an API key.
 pub(in crate::cli) fn read(text: &str) -> Result<Vec<Value>, String> {
     let options = config::yaml_options(text.len());
     let documents: Vec<YamlValue> =

@@ -19,7 +19,7 @@ pub(super) struct KongAccess<'a> {
     group_names: BTreeMap<&'a str, &'a str>,
     /// Consumer groups whose members the file lists, also if there are none.
     complete_groups: Vec<&'a Value>,
-    /// Consumers, each with one of its consumer groups.
+    /// Pairs of a Kong consumer and a consumer group that it belongs to.
     members: Vec<(&'a Value, &'a Value)>,
 }
 
@@ -30,18 +30,19 @@ enum PluginScope<'a> {
     AllCallers,
 }
 
-/// The restrictions of a file, by what they apply to.
+/// The access restrictions that the plugins of a Kong export impose, by consumer and by group.
 #[derive(Default)]
 pub(super) struct ResolvedAccess<'a> {
     of_consumers: BTreeMap<ConsumerName<'a>, Restrictions>,
     of_groups: BTreeMap<&'a str, Restrictions>,
     groups: BTreeMap<ConsumerName<'a>, BTreeSet<&'a str>>,
-    /// Groups that an `acl` shuts out, also if only on one route: no route of shoal can refuse a scope.
+    /// The groups that a Kong `acl` plugin denies, even if only on one route. Groups are imported as scopes, and no shoal route can deny a
+    /// scope.
     denied: BTreeSet<&'a str>,
 }
 
 impl<'a> KongAccess<'a> {
-    /// Adds an item of the admin API that is neither a key nor a consumer, and returns its kind.
+    /// Adds an item from Kong's admin API that is neither an API key nor a consumer, and returns its kind.
     pub(super) fn add_item(&mut self, item: &'a Value) -> Option<&'static str> {
         if item["config"].is_object() || item["enabled"].is_boolean() && item["host"].is_null() {
             self.has_plugins = true;
@@ -138,7 +139,7 @@ impl<'a> KongAccess<'a> {
         Some(access)
     }
 
-    /// The name of a consumer group, or its id if the file does not have the name.
+    /// The name of a Kong consumer group, or its id if the imported file does not have the name.
     fn group(&self, reference: &'a Value) -> Option<&'a str> {
         let text = [reference, &reference["name"], &reference["id"]].into_iter().find_map(Value::as_str)?;
         Some(self.group_names.get(text).copied().unwrap_or(text))
@@ -158,7 +159,7 @@ impl<'a> ResolvedAccess<'a> {
         Some(format!("the plugin `{name}` for all callers of a service, a route or Kong is not carried over; write {key} in the routes"))
     }
 
-    /// The restrictions of a consumer that has these groups of `acl`.
+    /// Returns the access restrictions of a Kong consumer that is in these `acl` groups.
     pub(super) fn of(&self, consumer: ConsumerName<'a>, acl_groups: &BTreeSet<&str>) -> Restrictions {
         let mut restrictions = self.of_consumers.get(&consumer).cloned().unwrap_or_default();
         // Kong runs each plugin once, with the consumer's own settings before those of a group.

@@ -28,7 +28,7 @@ const RESTRICTING: &[&str] = &[
     "mocking",
 ];
 
-/// What the plugins of a consumer or of a group restrict.
+/// The restrictions that Kong plugins put on the API keys of a consumer or a consumer group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Restrictions {
     pub(super) state: KeyState,
@@ -37,7 +37,7 @@ pub(super) struct Restrictions {
 }
 
 impl Restrictions {
-    /// Adds restrictions that apply as well.
+    /// Combines two sets of API key restrictions: keeps the stricter state, and only the networks that both allow.
     pub(super) fn add(&mut self, other: &Self) {
         if other.state > self.state {
             self.state = other.state.clone();
@@ -71,7 +71,7 @@ pub(super) struct Plugin<'a> {
 }
 
 impl<'a> Plugin<'a> {
-    /// Reads a plugin, or returns `None` if it is disabled. `is_nested` says whether it is written below a service or a route.
+    /// Reads a Kong plugin, or returns `None` if it is disabled. `is_nested` says whether it is written below a service or a route.
     pub(super) fn of(item: &'a Value, document: &'a Value, is_nested: bool) -> Option<Self> {
         let is_partial = is_nested || ["service", "route", "condition"].iter().any(|scope| !item[*scope].is_null());
         let shared = &document["_plugin_configs"][item["_config"].as_str().unwrap_or_default()];
@@ -97,7 +97,7 @@ impl<'a> Plugin<'a> {
         Some(Restrictions { state, networks: None })
     }
 
-    /// The groups that an `acl` shuts out.
+    /// Returns the groups that this plugin denies, if it is Kong's `acl` plugin.
     pub(super) fn denied_groups(&self) -> Vec<&'a str> {
         if self.name == "acl" { self.list(["deny", "blacklist"]) } else { Vec::new() }
     }

@@ -50,6 +50,19 @@ async fn a_service_has_actors_from_its_first_connection_until_a_long_rest_and_th
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_failed_connection_gives_a_service_its_actors_however_many_others_have_theirs() {
+    let names: Vec<String> = (0..205).map(|number| format!("s{number}")).collect();
+    let services: Vec<_> = names.iter().map(|name| (name.as_str(), "endpoints = ['http://10.0.0.1:1']")).collect();
+    let running = node(&OfflineWorld::new(), &services).await;
+    for live in running.node.snapshot.load_full().services.iter() {
+        let upstream = live.endpoints.load().upstreams[0].clone();
+        assert!(upstream.lease(&running.node.world, MOMENT).await.is_err());
+    }
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(with_actors(&running).len(), names.len());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_request_that_waits_for_its_endpoint_does_not_keep_a_replaced_revision() {
     let world = OfflineWorld::new();
     let running = node(&world, &[("a", "endpoints = ['http://10.0.0.1:504']")]).await;

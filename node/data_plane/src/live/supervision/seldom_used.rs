@@ -45,6 +45,12 @@ fn request_count(live: &LiveService) -> u64 {
     live.endpoints.load().upstreams.iter().map(|upstream| upstream.load.picks()).sum()
 }
 
+/// Whether an endpoint is out of rotation, or its last connection has failed. Only services that are in use are searched for problems.
+fn has_failing_endpoint(live: &LiveService, now: Instant) -> bool {
+    live.endpoints.load().upstreams.iter().any(|upstream| upstream.outage.last_failure(now).is_some())
+        || live.state.report(now).endpoints.iter().any(|report| report.verdict != EndpointVerdict::Healthy)
+}
+
 impl Supervision {
     /// Handles services without actors that have opened a connection: wakes them while there is room, and tracks the use of the rest.
     pub(super) fn note_first_use(self: &Arc<Self>, mut names: BTreeSet<ServiceName>) {
@@ -71,16 +77,17 @@ impl Supervision {
             if services.contains_key(name) {
                 return false;
             }
-            let is_healthy = live.state.report(now).endpoints.iter().all(|report| report.verdict == EndpointVerdict::Healthy);
-            if !is_healthy || recent.is_busy(request_count(live), now) {
-                need_actors.push(name.clone());
-                return false;
-            }
             let upstreams = &live.endpoints.load().upstreams;
             for upstream in upstreams {
                 upstream.close_idle(ReapCriteria::of(&upstream.policy()));
             }
-            upstreams.iter().any(|upstream| upstream.open_connections() > 0) || !try_rest(live)
+            // Before the look at failures, because a connection counts as open until its failure is recorded.
+            let is_in_use = upstreams.iter().any(|upstream| upstream.open_connections() > 0) || !try_rest(live);
+            if has_failing_endpoint(live, now) || recent.is_busy(request_count(live), now) {
+                need_actors.push(name.clone());
+                return false;
+            }
+            is_in_use
         });
         drop(services);
         self.wake(need_actors);

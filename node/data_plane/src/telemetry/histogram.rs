@@ -88,6 +88,20 @@ impl Histogram {
         self.sums.add(SUM, nanos);
     }
 
+    /// Adds all that another histogram with the same bounds has recorded.
+    pub(super) fn add(&self, other: &Self) {
+        for index in 0..=SUM {
+            self.sums.add(index, other.sums.get(index));
+        }
+    }
+
+    /// Returns an independent histogram with the same values.
+    pub(super) fn detached_copy(&self) -> Self {
+        let copy = Self::new(self.bounds);
+        copy.add(self);
+        copy
+    }
+
     /// Returns the current values. A record that is made at the same time may be in the buckets and not in the sum.
     pub fn snapshot(&self) -> HistogramSnapshot {
         let mut total = 0;

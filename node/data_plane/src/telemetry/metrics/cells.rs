@@ -54,7 +54,7 @@ impl MetricCell {
         }
     }
 
-    /// Returns an independent counter or gauge with the same value. A histogram is shared instead.
+    /// Returns an independent counter, gauge or histogram with the same value.
     pub(super) fn detached_copy(&self) -> Self {
         match self {
             Self::Counter(counter) => {
@@ -67,7 +67,7 @@ impl MetricCell {
                 copy.set(gauge.get());
                 Self::Gauge(copy)
             }
-            Self::Histogram(histogram) => Self::Histogram(histogram.clone()),
+            Self::Histogram(histogram) => Self::Histogram(Arc::new(histogram.detached_copy())),
         }
     }
 }

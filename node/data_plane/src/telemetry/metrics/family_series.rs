@@ -1,7 +1,7 @@
 //! All series of one metric family: those that are exported separately, and those that are merged under `_other` because `max_series` was
 //! reached.
 
-use super::{LabelValues, MetricFamily, MetricKind, MetricUnit, OTHER, cells::MetricCell, lock};
+use super::{LabelValues, MetricFamily, MetricUnit, OTHER, cells::MetricCell, lock};
 use std::{collections::BTreeMap, sync::Mutex};
 
 /// The value cells of a metric family's series, keyed by their label values in order.
@@ -13,12 +13,12 @@ pub(super) struct FamilySeries {
 }
 
 /// The values of a metric family's series, by whether they are exported separately or merged under `_other`. A merged series still keeps
-/// its own value, because its users set absolute values. Histograms are too large for that, so one is shared.
+/// its own value, because its users set absolute values, and `shoal status` reads those of each route.
 #[derive(Default)]
 struct SeriesGroups {
     own: SeriesMap,
     beyond: SeriesMap,
-    /// The values that the `_other` overflow series include in addition to `beyond`: the histograms, and the counts of configuration
+    /// The values that the `_other` overflow series include in addition to `beyond`: the counts of configuration
     /// objects that were removed or now have their own series. Those counts stay because a counter must not decrease.
     shared: SeriesMap,
 }
@@ -40,17 +40,13 @@ impl FamilySeries {
         *is_new = !beyond.contains_key(&values);
         if reserve() {
             let before = beyond.remove(&values).inspect(|cell| add_to_shared(shared, other, cell));
-            let cell = before.filter(|cell| !matches!(cell, MetricCell::Histogram(_))).unwrap_or_else(|| MetricCell::new(self.family.kind));
+            let cell = before.unwrap_or_else(|| MetricCell::new(self.family.kind));
             return Ok(own.entry(values).or_insert(cell).clone());
         }
         if let Some(cell) = beyond.get(&values) {
             return Ok(cell.clone());
         }
-        let cell = match self.family.kind {
-            kind @ MetricKind::Histogram(_) => shared.entry(other).or_insert_with(|| MetricCell::new(kind)).clone(),
-            kind => MetricCell::new(kind),
-        };
-        Err(beyond.entry(values).or_insert(cell).clone())
+        Err(beyond.entry(values).or_insert(MetricCell::new(self.family.kind)).clone())
     }
 
     pub(super) fn has(&self, values: &[&str]) -> bool {
@@ -126,6 +122,7 @@ impl FamilySeries {
         {
             match (sums.get(&other), cell) {
                 (Some(MetricCell::Counter(sum)), MetricCell::Counter(counter)) => sum.add(counter.get()),
+                (Some(MetricCell::Histogram(sum)), MetricCell::Histogram(histogram)) => sum.add(histogram),
                 // Of several times of expiry, the earliest matters.
                 (Some(MetricCell::Gauge(sum)), MetricCell::Gauge(gauge)) if self.family.unit == MetricUnit::Seconds => {
                     sum.set(sum.get().min(gauge.get()))
@@ -154,13 +151,15 @@ fn with_first<'m>(map: &'m SeriesMap, first: &'m str) -> impl Iterator<Item = (&
     map.range::<Box<[Box<str>]>, _>(Box::from([Box::from(first)])..).take_while(move |(values, _)| *values[0] == *first)
 }
 
-/// Keeps a counter's count in its `_other` overflow series before the counter stops being merged into it, so that the series does not
-/// decrease.
+/// Keeps the counts of a counter or histogram in its `_other` overflow series before it stops being merged into it, so that the series does
+/// not decrease.
 fn add_to_shared(shared: &mut SeriesMap, other: Box<[Box<str>]>, cell: &MetricCell) {
-    if let MetricCell::Counter(counter) = cell {
-        let cell = shared.entry(other).or_insert_with(|| MetricCell::new(MetricKind::Counter));
-        if let MetricCell::Counter(past) = cell {
-            past.add(counter.get());
+    match (shared.get(&other), cell) {
+        (_, MetricCell::Gauge(_)) => {}
+        (Some(MetricCell::Counter(past)), MetricCell::Counter(counter)) => past.add(counter.get()),
+        (Some(MetricCell::Histogram(past)), MetricCell::Histogram(histogram)) => past.add(histogram),
+        _ => {
+            shared.insert(other, cell.detached_copy());
         }
     }
 }

@@ -35,11 +35,14 @@ pub struct RouteMetrics {
 
 #[derive(Debug)]
 struct RouteCells {
-    durations: [[OnceLock<Arc<Histogram>>; 5]; 8],
+    /// The duration histograms of each method that the route has served.
+    durations: [OnceLock<Box<DurationsByClass>>; 8],
     codes: CounterSlots<u16, 12>,
     bytes_in: Counter,
     bytes_out: Counter,
 }
+
+type DurationsByClass = [OnceLock<Arc<Histogram>>; 5];
 
 /// The totals of a route's responses, by status class and by duration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -91,7 +94,7 @@ impl RouteMetrics {
     pub fn totals(&self) -> RouteTotals {
         let mut totals = RouteTotals::default();
         let Some(cells) = self.cells.get() else { return totals };
-        for by_class in &cells.durations {
+        for by_class in cells.durations.iter().filter_map(OnceLock::get) {
             for (class, histogram) in by_class.iter().enumerate() {
                 let Some(snapshot) = histogram.get().map(|histogram| histogram.snapshot()) else { continue };
                 totals.classes[class] += snapshot.count();
@@ -112,7 +115,7 @@ impl RouteMetrics {
         let method = method_index(request.method);
         let class = class_index(request.status);
         let code = request.status.as_u16();
-        cells.durations[method][class]
+        cells.durations[method].get_or_init(Box::default)[class]
             .get_or_init(|| {
                 let values = [&*self.template, &*self.route, METHODS[method], CLASSES[class]];
                 self.metrics.histogram(&HTTP_SERVER_REQUEST_DURATION, &values)

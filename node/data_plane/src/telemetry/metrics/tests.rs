@@ -163,6 +163,24 @@ fn removed_objects_make_space_for_others() {
 }
 
 #[test]
+fn a_route_beyond_the_maximum_keeps_its_own_durations_and_their_sum_never_falls() {
+    let metrics = Metrics::new(5);
+    let durations = |route| metrics.histogram(&HTTP_SERVER_REQUEST_DURATION, &["/", route, "GET", "2xx"]);
+    let exposed = || -> Vec<f64> {
+        values(&parse(&metrics.render()), "http_server_request_duration_seconds_count").iter().map(|sample| sample.value).collect()
+    };
+    for route in ["a", "b", "b", "c"] {
+        durations(route).record(Default::default());
+    }
+    assert_eq!(exposed(), [4.0]);
+    assert_eq!(["a", "b", "c"].map(|route| durations(route).snapshot().count()), [1, 2, 1]);
+
+    metrics.remove_objects(|_, name| name != "c");
+    durations("c").record(Default::default());
+    assert_eq!(exposed(), [5.0]);
+}
+
+#[test]
 fn the_text_format() {
     let metrics = Metrics::new(100);
     let duration = metrics.histogram(&HTTP_CLIENT_REQUEST_DURATION, &["inventory"]);

@@ -63,7 +63,7 @@ impl<'a> Converter<'a> {
                         if values::only_informs(&variable) {
                             self.ledger.lost(&directive.origin, &format!("shoal has no `${variable}`, and removes the header"));
                         } else {
-                            self.ledger.close(&directive.origin, &format!("shoal has no `${variable}`, which the endpoint may rely on"));
+                            self.ledger.close(&directive.origin, &(values::why_refused(&variable) + ", which the endpoint may rely on"));
                         }
                         removed.push(name);
                     }
@@ -151,9 +151,9 @@ impl<'a> Converter<'a> {
                 (Ok(Value::String(value)), Some(Value::String(first))) if name != "set-cookie" => *first += &format!(", {value}"),
                 (Ok(_), Some(_)) => self.ledger.lost(&directive.origin, "a route adds one header of a name"),
                 (Err(variable), _) if is_protecting(&name) => {
-                    self.ledger.close(&directive.origin, &format!("shoal has no `${variable}`"));
+                    self.ledger.close(&directive.origin, &values::why_refused(&variable));
                 }
-                (Err(variable), _) => self.ledger.lost(&directive.origin, &format!("shoal has no `${variable}`")),
+                (Err(variable), _) => self.ledger.lost(&directive.origin, &values::why_refused(&variable)),
             }
         }
         all
@@ -250,9 +250,9 @@ impl<'a> Converter<'a> {
                     Ok(_) if value.is_empty() => removed.push(name),
                     Ok(value) => _ = set.insert(name, value),
                     Err(variable) if is_of_response && !is_protecting(&name) => {
-                        self.ledger.lost(&directive.origin, &format!("shoal has no `${variable}`"));
+                        self.ledger.lost(&directive.origin, &values::why_refused(&variable));
                     }
-                    Err(variable) => self.ledger.close(&directive.origin, &format!("shoal has no `${variable}`")),
+                    Err(variable) => self.ledger.close(&directive.origin, &values::why_refused(&variable)),
                 }
             }
         }

@@ -102,6 +102,14 @@ pub(super) fn placeholders(resolved: &str) -> Result<String, String> {
     unknown.map_or(Ok(text.into_owned()), Err)
 }
 
+/// Says why `placeholders` has refused a variable.
+pub(super) fn why_refused(variable: &str) -> String {
+    match placeholder(variable) {
+        Some(_) => format!("a value with environment variables cannot also have `${variable}`"),
+        None => format!("shoal has no `${variable}`"),
+    }
+}
+
 /// Returns the names of the nginx variables in a string, where they are written `$(name)`.
 pub(super) fn variables_in(resolved: &str) -> impl Iterator<Item = &str> {
     RESOLVED.find_iter(resolved).map(|found| &found.as_str()[2..found.len() - 1])

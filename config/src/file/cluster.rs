@@ -37,7 +37,8 @@ section! {
         authority: Secret,
         /// Your own certificates for connections between nodes, instead of those that the cluster issues.
         tls: ClusterTlsTable,
-        /// Keyring from `shoal keyring new`, required with `tls`. Nodes that join with a token receive it with their certificate.
+        /// The secrets that all nodes share to hash limit keys and API keys and to sign join tokens. Create them with `shoal keyring new`.
+        /// Required with `tls`. Nodes that join with a token receive them with their certificate.
         secrets: Secret,
     }
 }

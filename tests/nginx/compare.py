@@ -187,7 +187,8 @@ def connect(port, is_tls, host, caller):
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60, source_address=(caller, 0))
     connection.connect()
     if is_tls:
-        context = ssl.create_default_context()
+        # The default context would load all CA certificates of the system for each connection.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         connection.sock = context.wrap_socket(connection.sock, server_hostname=host)
     return connection

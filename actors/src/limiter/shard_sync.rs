@@ -196,7 +196,7 @@ impl ShardSync {
                     }
                 }
                 ItemBody::LeaseGrant(grant) if in_own_region && self.owners.owner_in_region(limit_key.key) == *from => {
-                    self.apply_grant(limiter, limit_key, stamp, *grant, begin(), now);
+                    self.reporter.apply_grant(limiter, limit_key, stamp, *grant, begin(), now);
                 }
                 ItemBody::LevelHint(level) if in_own_region && self.owners.owner_in_region(limit_key.key) == *from => {
                     limiter.apply_level_hint(limit_key, f64::from(*level), now)
@@ -257,7 +257,7 @@ impl ShardSync {
             if owner == own_name {
                 let stamp = ItemStamp { sender: number, incarnation: self.incarnation, number: item.header.number };
                 if !self.ledger.apply_report(report.key, report.terms, stamp, report.report, now) {
-                    self.apply_grant(limiter, report.key, stamp, unlimited_grant(report.terms, &report.report), 0.0, now);
+                    self.reporter.apply_grant(limiter, report.key, stamp, unlimited_grant(report.terms, &report.report), 0.0, now);
                 }
             } else {
                 self.add_item(&mut messages, &owner, item);
@@ -274,7 +274,7 @@ impl ShardSync {
                 let item = self.new_item(limit_key, ItemBody::LeaseGrant(grant));
                 if node == own_name {
                     let stamp = ItemStamp { sender: number, incarnation: self.incarnation, number: item.header.number };
-                    self.apply_grant(limiter, limit_key, stamp, grant, begin(), now);
+                    self.reporter.apply_grant(limiter, limit_key, stamp, grant, begin(), now);
                 } else {
                     self.add_item(&mut messages, &node, item);
                 }
@@ -393,10 +393,6 @@ impl ShardSync {
                 self.add_item(messages, &node, item);
             }
         }
-    }
-
-    fn apply_grant(&mut self, limiter: &Limiter, limit_key: LimitKey, stamp: ItemStamp, grant: LeaseGrant, begin: f32, now: Instant) {
-        self.reporter.apply_grant(limiter, KeyHash::from_limit_key(limit_key), stamp, grant, begin, now);
     }
 
     fn new_item(&mut self, limit_key: LimitKey, body: ItemBody) -> LimitItem {

@@ -124,8 +124,25 @@ impl UsageReporter {
 
     /// Applies the owner's grant for a key. A lease that was not binding before starts with `begin` of a token. The
     /// value is random, so that not all nodes admit their first request at the same time.
-    pub(super) fn apply_grant(&mut self, limiter: &Limiter, key: KeyHash, stamp: ItemStamp, grant: LeaseGrant, begin: f32, now: Instant) {
-        let Some(watch) = self.keys.get_mut(&key) else { return };
+    pub(super) fn apply_grant(
+        &mut self,
+        limiter: &Limiter,
+        limit_key: LimitKey,
+        stamp: ItemStamp,
+        grant: LeaseGrant,
+        begin: f32,
+        now: Instant,
+    ) {
+        let key = KeyHash::from_limit_key(limit_key);
+        let Some(watch) = self.keys.get_mut(&key) else {
+            // The owner may not have this node's last report yet. It then sends a low level only in this grant, and in no hint.
+            let level = f64::from(grant.level);
+            let is_low = limiter.configured_terms(limit_key.limit).is_some_and(|terms| 2.0 * level < terms.burst);
+            if is_low && !grant.is_binding {
+                limiter.apply_level_hint(limit_key, level, now);
+            }
+            return;
+        };
         if watch.last_grant.is_some_and(|(_, before, _)| stamp.is_stale(before)) {
             return;
         }

@@ -23,7 +23,7 @@ impl Scene {
     /// All nodes were told to report the key.
     fn new() -> Self {
         let scene = Self::calm();
-        scene.limiter.apply_level_hint(scene.limiter.limit_key(&scene.policy, scene.key), 50.0, scene.now);
+        scene.limiter.apply_level_hint(scene.limit_key(), 50.0, scene.now);
         scene
     }
 
@@ -53,10 +53,14 @@ impl Scene {
             .collect()
     }
 
+    fn limit_key(&self) -> LimitKey {
+        self.limiter.limit_key(&self.policy, self.key)
+    }
+
     fn receive_grant(&mut self, grant: LeaseGrant) {
         self.granted += 1;
         let stamp = ItemStamp { sender: 1, incarnation: 1, number: self.granted };
-        self.reporter.apply_grant(&self.limiter, self.key, stamp, grant, 0.0, self.now);
+        self.reporter.apply_grant(&self.limiter, self.limit_key(), stamp, grant, 0.0, self.now);
     }
 }
 
@@ -155,17 +159,31 @@ fn a_lease_limits_a_node_to_its_rate() {
 }
 
 #[test]
+fn a_low_level_counts_also_if_it_arrives_after_the_last_report() {
+    let mut scene = Scene::new();
+    scene.send_requests(1);
+    scene.run_for(0);
+    scene.receive_grant(level(49.0, 1));
+    for _ in 0..100 {
+        scene.run_for(100);
+    }
+    assert_eq!(scene.reporter.watched_keys(), 0);
+    scene.receive_grant(level(0.0, 1));
+    assert_eq!(scene.send_requests(1), 0);
+}
+
+#[test]
 fn an_older_grant_is_ignored() {
     let mut scene = Scene::new();
     scene.send_requests(1);
     scene.run_for(0);
     scene.receive_grant(lease(0.0, 0.0, 1));
     let early = ItemStamp { sender: 1, incarnation: 1, number: 0 };
-    scene.reporter.apply_grant(&scene.limiter, scene.key, early, lease(1_000.0, 0.0, 1), 0.0, scene.now);
+    scene.reporter.apply_grant(&scene.limiter, scene.limit_key(), early, lease(1_000.0, 0.0, 1), 0.0, scene.now);
     scene.run_for(100);
     assert_eq!(scene.send_requests(10), 0);
     // The stamps of different owners cannot be compared.
-    scene.reporter.apply_grant(&scene.limiter, scene.key, ItemStamp { sender: 2, ..early }, level(50.0, 1), 0.0, scene.now);
+    scene.reporter.apply_grant(&scene.limiter, scene.limit_key(), ItemStamp { sender: 2, ..early }, level(50.0, 1), 0.0, scene.now);
     assert_eq!(scene.send_requests(10), 10);
 }
 
@@ -247,7 +265,7 @@ fn a_request_under_several_limits_earns_lease_tokens_too() {
     assert_eq!(send_requests(&scene), 40);
     scene.reporter.collect_reports(&scene.limiter, scene.limiter.report_queues.drain(scene.key.upper_bits(6)), 0.25, scene.now);
     let stamp = ItemStamp { sender: 1, incarnation: 1, number: 1 };
-    scene.reporter.apply_grant(&scene.limiter, scene.key, stamp, lease(0.0, 0.25, 40), 0.0, scene.now);
+    scene.reporter.apply_grant(&scene.limiter, scene.limit_key(), stamp, lease(0.0, 0.25, 40), 0.0, scene.now);
     scene.now += Duration::from_secs(1);
     let granted = send_requests(&scene);
     assert!((9..=11).contains(&granted), "{granted} of 40, of which every fourth may pass");

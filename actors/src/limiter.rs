@@ -72,7 +72,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The key space has this many shards, `0..SHARDS`, which are swept one at a time.
+/// The number of shards into which the rate limiter divides its keys. They are swept for idle keys one at a time.
 pub const SHARDS: usize = table::SHARDS;
 
 /// While the bucket table has room, a token bucket is reused for another rate limit key only after it has been full for this long.
@@ -98,9 +98,9 @@ pub struct Limiter {
     registry: Mutex<LimitRegistry>,
     report_queues: ReportQueues,
     recent_resets: RecentResets,
-    /// Nodes that count together with this one, itself included; 0 while it is alone.
+    /// The number of nodes that enforce cluster-wide limits together, including this one; 0 while this node is alone.
     counting_nodes: AtomicU32,
-    /// The counts of shared keys in each shard, as of the shard's last sweep.
+    /// For each shard, statistics on the rate limit keys that are counted together with other nodes, as of its last sweep for idle keys.
     shard_key_counts: Mutex<[SharedKeyCounts; SHARDS]>,
 }
 
@@ -139,8 +139,8 @@ impl Limiter {
         }
     }
 
-    /// Hashes the keys of shared limits with `seed` from now on, as all nodes of the cluster do. Buckets under another
-    /// seed are not found again.
+    /// Hashes the keys of cluster-wide limits with `seed` from now on, as all nodes of the cluster do. Token buckets that were created
+    /// under another seed are not found again.
     pub fn set_cluster_seed(&self, seed: [u8; 16]) {
         self.registry().set_cluster_seed(seed);
     }
@@ -156,8 +156,8 @@ impl Limiter {
         bucket::duration(debt.unwrap_or_default())
     }
 
-    /// Tokens that `key` was granted and asked for since it got its cell, or in the current window of a quota. `None`
-    /// if it has no cell of its own.
+    /// Returns the tokens that a rate limit key has requested and been granted since it got its token bucket or, for a quota, in the
+    /// current window. `None` if the key has no bucket of its own.
     pub fn usage(&self, policy: &LimitPolicy, key: KeyHash) -> Option<KeyUsage> {
         if policy.is_quota() {
             return self.quota_usage(policy, key);
@@ -172,7 +172,8 @@ impl Limiter {
         self.table.sweep(shard, self.clock.ticks(now))
     }
 
-    /// Memory of one of the [`SHARDS`], without the overflow cells, which belong to limits.
+    /// Returns the memory that one of the [`SHARDS`] of the bucket table uses. The overflow buckets, which keys share when the table is
+    /// full, belong to their limits and are not included.
     pub fn memory_of(&self, shard: usize) -> LimiterMemory {
         self.table.memory_of(shard)
     }

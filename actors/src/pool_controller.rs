@@ -17,7 +17,7 @@ use cluster::backoff::backoff;
 use config::PoolPolicy;
 use std::time::{Duration, Instant};
 
-/// Time between two observations.
+/// The time between two periodic checks (observations) of a connection pool's state.
 pub const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often an unused connection pool is checked: one that needs no connection, and has had no request or connection for [`REST_AFTER`].
@@ -28,12 +28,12 @@ const RESTING_INTERVAL: Duration = Duration::from_secs(60);
 /// overloaded.
 const OPEN_MAX: usize = 8;
 
-/// At most one in so many connections is closed for its age after one observation, so that connections which were
-/// opened together are not all replaced together.
+/// One periodic check of a pool closes at most one in this many connections for their age, so that connections which were opened together
+/// are not all replaced together.
 const OLD_DIVISOR: usize = 8;
 
-/// If at least this many idle connections turned out to be dead since the last observation, the others are suspected,
-/// too. A single one may simply have met the endpoint's idle timeout.
+/// The fewest idle connections that must have turned out to be dead since the pool's last check before its other idle connections are
+/// suspected and closed early. A single one may simply have met the endpoint's idle timeout.
 const LOST_MIN: u64 = 2;
 
 /// Connections that are not open after this time count as failed.
@@ -85,7 +85,7 @@ impl ReapCriteria {
     /// Matches all idle connections.
     pub const ALL: Self = Self { idle_max: Duration::ZERO, age_max: Duration::ZERO, old_max: usize::MAX };
 
-    /// Matches the idle connections that a policy does not keep.
+    /// Returns the criteria that select the idle connections which exceed the policy's idle time or maximum age.
     pub fn of(policy: &PoolPolicy) -> Self {
         Self { idle_max: policy.idle, age_max: policy.age_max, old_max: usize::MAX }
     }
@@ -118,7 +118,7 @@ pub enum PoolPhase {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PoolSizes {
     pub observation: PoolObservation,
-    /// The least number of connections that there should be.
+    /// The number of connections that the pool keeps open even without requests.
     pub target: usize,
     pub opening: usize,
     /// Failed attempts in a row to open connections in advance.
@@ -132,7 +132,7 @@ pub struct PoolController {
     phase: PoolPhase,
     observation: PoolObservation,
     observed_at: Instant,
-    /// Since when no observation has found a request, a connection or a need for one.
+    /// Since when the pool's periodic checks have found no request, no connection and no need for one.
     unused_since: Option<Instant>,
     /// Connections being opened in advance, and when the last of them was requested.
     opening: usize,
@@ -143,7 +143,7 @@ pub struct PoolController {
 }
 
 impl PoolController {
-    /// A pool without connections. The first observation is due at once.
+    /// Creates the controller of a pool without connections. The first check of the pool's state is due at once.
     pub fn new(policy: PoolPolicy, now: Instant) -> Self {
         Self {
             policy,
@@ -159,7 +159,7 @@ impl PoolController {
         }
     }
 
-    /// Takes an observation and decides what to do.
+    /// Takes a snapshot of the pool's connection counts, and decides which connections to close and how many to open.
     pub fn observe(&mut self, observation: PoolObservation, now: Instant) {
         let lost = observation.lost.saturating_sub(self.observation.lost);
         let has_no_requests = observation.requests == self.observation.requests;
@@ -205,12 +205,12 @@ impl PoolController {
         }
     }
 
-    /// Returns an unused pool to the usual check interval, because it may get requests again.
+    /// Returns an unused connection pool from its long check interval to the usual one, because it may get requests again.
     pub fn end_rest(&mut self) {
         self.unused_since = None;
     }
 
-    /// When the next observation is due.
+    /// Returns when the pool's state has to be checked next; `None` once its endpoint is removed and all connections are closed.
     pub fn deadline(&self) -> Option<Instant> {
         let next_observation = self.observed_at + OBSERVE_INTERVAL;
         match self.phase {
@@ -267,8 +267,8 @@ impl PoolController {
         PoolSizes { observation: self.observation, target: self.target(), opening: self.opening, failures: self.failures }
     }
 
-    /// Returns how many connections to keep open. It is only the configured `warm`, because some servers give each connection a thread
-    /// until its first request comes.
+    /// Returns how many connections to keep open. It is no more than the `warm` setting, because some servers tie up a thread for each
+    /// connection until its first request comes.
     fn target(&self) -> usize {
         if self.phase == PoolPhase::Serving { self.policy.warm.min(self.policy.max_connections) } else { 0 }
     }

@@ -48,7 +48,7 @@ impl Backoff {
         self.doublings = 0;
     }
 
-    /// Goes on with the longest delay.
+    /// Skips the remaining doublings, so that the following delays are the maximum.
     pub fn skip_to_max(&mut self) {
         self.doublings = u32::MAX;
     }

@@ -61,7 +61,8 @@ impl BanKeeper {
         self.counts.add(rule, key, 1, Duration::ZERO, now)
     }
 
-    /// Lifts a subject's bans and forgets its strikes. Returns how many were in effect, or `None` if the table is too full to record it.
+    /// Lifts the bans of a network or client, and forgets its strikes (responses that match a ban rule). Returns how many bans were in
+    /// effect, or `None` if the table is too full to record that they were lifted.
     pub fn lift(&mut self, table: &mut BanTable, subject: &BanSubject, rules: &[Arc<BanRule>], now: Instant) -> Option<usize> {
         let keys = table.keys_of(subject, rules);
         for key in &keys {

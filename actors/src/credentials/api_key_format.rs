@@ -10,7 +10,7 @@ use std::fmt;
 const PREFIX: &[u8] = b"shl_";
 pub const ENV_MAX: usize = 16;
 
-/// The `ENV` of operators' keys, which no route accepts.
+/// The `ENV` part of an operator's API key, whose text is `shl_ENV_ID_SECRET` and a checksum. No route accepts such a key.
 pub const OPERATOR_ENV: &str = "admin";
 pub(super) const ID_LENGTH: usize = 12;
 const SECRET_LENGTH: usize = 43;
@@ -47,7 +47,7 @@ impl ApiKeyId {
         id.0.iter().all(u8::is_ascii_alphanumeric).then_some(id)
     }
 
-    /// The id of the key's record: the characters of the key's id after four evenly distributed bytes.
+    /// Returns the id of the API key's replicated record: the CRC-32 of the key's id, which spreads record ids evenly, followed by the id.
     pub fn record_id(self) -> RecordId {
         let mut id = [0; 16];
         let (spread, text) = id.split_at_mut(4);

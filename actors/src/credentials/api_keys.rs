@@ -63,7 +63,7 @@ const SHARDS: usize = 1 << 14;
 /// memory that is probably not in the cache: the shard and the key.
 type ApiKeyShard = SmallVec<[(u32, Arc<ApiKey>); 8]>;
 
-/// A key's new state; `None` if its record is not valid.
+/// An API key's id and its new state in the registry; `None` if the key's replicated record is not valid.
 type ShardChange = (ApiKeyId, Option<Arc<ApiKey>>);
 
 /// All API keys that a node knows.
@@ -74,15 +74,16 @@ pub struct ApiKeyRegistry {
     clients: Mutex<BTreeMap<RecordId, Arc<Client>>>,
     /// The secrets with which API keys are hashed. New keys are made with the first one.
     peppers: ArcSwap<Vec<Pepper>>,
-    /// The fast hash that recognises verified keys. Its coefficients are derived from the first pepper that the node received.
+    /// The fast keyed hash that recognises API keys which were verified before. Its coefficients are derived from the first pepper (a
+    /// secret of the cluster) that the node received.
     short: OnceLock<ShortHash>,
-    /// Whether there has been an imported key. Without one, unknown texts are refused without a hash.
+    /// Whether the registry has ever held an API key imported from another gateway. If not, unknown keys are refused without hashing them.
     has_imported: AtomicBool,
     /// A cache from the text of an imported API key to the key's position in the shards.
     shortcuts: OnceLock<KeyShortcuts>,
-    /// The default terms, which most keys share.
+    /// The default terms of use of an API key (scopes, plan, expiry and so on), which most keys share.
     default_terms: Arc<ApiKeyTerms>,
-    /// The tokens that clients get for their secrets.
+    /// The signing keys and revocations of the JWTs that the cluster issues to clients in exchange for their secrets.
     pub issued: IssuedTokens,
 }
 
@@ -98,14 +99,15 @@ impl Pepper {
     }
 }
 
-/// An API key and its terms. The fields that every request reads come first: with the counts of the [`Arc`], they fit into one cache line.
+/// An API key and its terms of use, such as scopes and expiry. The fields that every request reads come first: with the reference counts of
+/// the [`Arc`], they fit into one cache line.
 #[repr(C)]
 pub struct ApiKey {
     pub id: ApiKeyId,
     /// When the key was last used, in minutes since 1970; 0 if never.
     used: AtomicU32,
-    /// The short hash of the key after its first verification; 0 before. Guessing its 64 bits at a million requests per second would take
-    /// more than 100,000 years.
+    /// A fast keyed hash of the API key's text, stored after its first full verification so that later requests are checked faster; 0
+    /// before. Guessing its 64 bits at a million requests per second would take more than 100,000 years.
     proven: AtomicU64,
     pub client: Arc<Client>,
     pub terms: Arc<ApiKeyTerms>,
@@ -214,7 +216,8 @@ impl ApiKeyRegistry {
         Some(key)
     }
 
-    /// Recognises the key by its short hash from now on. Returns whether it can still be verified.
+    /// Stores `short`, the fast hash of a verified API key, by which later requests recognise the key. Returns false, and clears the hash,
+    /// if the cluster secret (pepper) that verifies the key has been removed meanwhile.
     fn remember_proof(&self, key: &ApiKey, short: u64) -> bool {
         key.remember_proof(short);
         let can_verify = self.can_verify(key);
@@ -281,7 +284,7 @@ impl ApiKeyRegistry {
         self.all().filter(|key| key.check_valid(wall).is_ok() && !self.can_verify(key)).count()
     }
 
-    /// Whether the node holds the pepper that the key was made with.
+    /// Whether the node holds the pepper (a secret of the cluster) with which this API key was hashed.
     pub fn can_verify(&self, key: &ApiKey) -> bool {
         self.peppers.load().iter().any(|pepper| pepper.id == key.pepper)
     }
@@ -304,9 +307,10 @@ impl ApiKeyRegistry {
         }
     }
 
-    /// Makes a key. It is accepted when its record has arrived. `None` while the node has no pepper.
+    /// Generates an API key, which is accepted once its replicated record has arrived. `None` while the node has no pepper (cluster
+    /// secret).
     ///
-    /// `chance` need not be secret, because the key also depends on the pepper.
+    /// The random bytes in `chance` need not be secret, because the key also depends on the pepper.
     pub fn generate(&self, env: &str, id: ApiKeyId, chance: &[u8; 32]) -> Option<GeneratedApiKey> {
         let Pepper { id: pepper, key, .. } = self.peppers.load().first().cloned()?;
         let bits = hmac::sign(&key, &[&b"secret "[..], id.bytes(), chance].concat());
@@ -320,7 +324,8 @@ impl ApiKeyRegistry {
         self.peppers.load().iter().any(|pepper| Some(pepper.id) == id)
     }
 
-    /// Encrypts what only nodes of the cluster may read. `None` while the node has no pepper.
+    /// Encrypts `secret` so that only nodes of the cluster can read it. Returns the id of the pepper (cluster secret) used and the
+    /// ciphertext, or `None` while the node has no pepper.
     pub fn seal(&self, secret: &[u8]) -> Option<(KeyId, Vec<u8>)> {
         let pepper = self.peppers.load().first().cloned()?;
         let mut sealed = secret.to_vec();
@@ -340,7 +345,8 @@ impl ApiKeyRegistry {
         self.peppers.load().first().map(|pepper| pepper.id)
     }
 
-    /// Derives a key from a pepper. `purpose` has to begin with a word that no other use of the pepper begins with.
+    /// Derives a key for `purpose` from a pepper (a secret of the cluster). `purpose` has to begin with a word that no other use of the
+    /// pepper begins with.
     pub(super) fn derive(&self, pepper: KeyId, purpose: &[u8]) -> Option<hmac::Tag> {
         Some(hmac::sign(&self.peppers.load().iter().find(|known| known.id == pepper)?.key, purpose))
     }
@@ -416,7 +422,7 @@ impl ApiKeyRegistry {
         self.clients().get(&id).cloned()
     }
 
-    /// Whether there are keys of this client while its own record is missing: it is under way, or was lost.
+    /// Whether API keys refer to this client while the client's own replicated record is missing: it has yet to arrive, or was lost.
     pub fn is_client_missing(&self, client: RecordId) -> bool {
         self.clients().get(&client).is_some_and(|client| !client.is_known())
     }
@@ -460,7 +466,8 @@ impl ApiKeyRegistry {
     }
 }
 
-/// The shard of an id, and its tag there. Nodes generate the ids, so callers cannot fill one shard.
+/// Returns the registry shard of an API key's id, and the hash bits (tag) that find the key in that shard. Nodes generate the ids, so
+/// callers cannot fill one shard.
 fn shard_and_tag(id: &[u8; ID_LENGTH]) -> (usize, u32) {
     let [a, b, c, d, e, f, g, h, i, j, k, l] = *id;
     let one = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
@@ -571,7 +578,7 @@ pub fn contains_api_key(value: &[u8]) -> bool {
     ParsedApiKey::parse(strip_bearer(value).unwrap_or(value)).is_some()
 }
 
-/// How often the name of a revoked client can be used again.
+/// The most clients that can have the same name, one after another as each is revoked.
 pub const CLIENT_NUMBERS_MAX: u32 = 1_000;
 
 /// The id of a client's record. `number` counts the clients that have had this name before.

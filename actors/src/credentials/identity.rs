@@ -70,17 +70,18 @@ pub enum Credential {
     Password(Arc<str>),
     /// The id of a caller that an external authentication service has accepted.
     External(Arc<str>),
-    /// The provider whose secret has signed the body.
+    /// A webhook signature. Holds the name of the authentication provider whose secret has signed the request body.
     Webhook(Arc<str>),
     /// The fingerprint of a client certificate.
     Certificate(Arc<str>),
 }
 
-/// The owner of credentials. Its identities share it, so that a change applies to all of them at once.
+/// A client: the owner of credentials such as API keys. The identities of all its credentials share this value, so that a change applies to
+/// all of them at once.
 #[derive(Debug)]
 pub struct Client {
     pub name: Arc<str>,
-    /// The name, as endpoints receive it.
+    /// The client's name, as the header value that is sent to endpoints.
     pub header: HeaderValue,
     plan: ArcSwapOption<Arc<str>>,
     /// The client's id in other systems.

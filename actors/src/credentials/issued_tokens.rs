@@ -50,7 +50,8 @@ pub struct SignedToken {
     pub expires: u64,
 }
 
-/// Generates a key for signing tokens, which takes a tenth of a second. Returns `None` while the node has no pepper.
+/// Generates a key for signing JWTs, which takes a tenth of a second. Returns `None` while the node has no pepper, the cluster secret that
+/// encrypts the private key.
 pub fn generate_signing_key(registry: &ApiKeyRegistry, wall: SystemTime) -> Option<SigningKeyContent> {
     SigningKeyContent::generate(|private| registry.seal(private), wall)
 }

@@ -35,9 +35,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Wrong secrets for one name from one address before it has to wait.
+/// The number of failed logins for one name from one address after which that address has to wait before it tries again.
 const FREE_TRIES: u32 = 5;
-/// The wait after the last free try. It doubles with each further wrong secret.
+/// How long an address has to wait after `FREE_TRIES` failed logins for one name. The wait doubles with each further failure.
 const WAIT_MIN: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_secs(15 * 60);
 
@@ -45,41 +45,43 @@ const WAIT_MAX: Duration = Duration::from_secs(15 * 60);
 /// at a time.
 const FREE_TRIES_OF_NAME: u32 = 20;
 
-/// Wrong secrets are forgotten after this time without another one.
+/// A count of failed logins is forgotten after this time without another failure.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60 * 60);
 
-/// The most names, and the most pairs of name and address, whose wrong secrets are counted. Both tables together take 14 MB when full.
+/// The most login names, and the most pairs of name and address, whose failed logins are counted. Both tables together take 14 MB when
+/// full.
 const ENTRIES_MAX: usize = 65_536;
 
-/// A success is recorded once in this time for each name and address.
+/// Successful logins are recorded only once per this interval for each pair of login name and address.
 const SUCCESS_INTERVAL: Duration = Duration::from_secs(10 * 60);
 const SUCCESS_SLOTS: usize = 1024;
 
-/// Counts wrong secrets by name and address.
+/// Slows down the guessing of passwords and secrets by counting failed logins per login name and address.
 #[derive(Debug)]
 pub struct LoginThrottle {
     hasher: RandomState,
-    /// Unset while no wrong secret is remembered, so that [`Self::check`] takes no lock.
+    /// Whether any failed login is remembered. If not, [`Self::check`] takes no lock.
     has_wrong: AtomicBool,
-    /// Successes that were recorded lately, each in the slot of its hash, so that most requests with a right secret take no lock.
+    /// The successful logins that were recorded lately, as hashes of name and network. A login found here is not recorded again, so most
+    /// requests with a correct secret take no lock.
     successes: Box<[AtomicU64]>,
-    /// The time that `successes` counts from.
+    /// The time of the first successful login, from which the intervals in `successes` are numbered.
     began: OnceLock<Instant>,
     state: Mutex<ThrottleState>,
 }
 
 #[derive(Debug)]
 struct ThrottleState {
-    /// Wrong secrets by name and network, with the time when a successful login last cleared the count.
+    /// The counts of failed logins by login name and network, with the time when a successful login last cleared each count.
     callers: WrongSecrets<Option<Instant>>,
-    /// Wrong secrets by name. Once there were too many, the entry also tracks which caller may try next.
+    /// The counts of failed logins by login name. Once a name has too many, its entry also tracks which caller may try next.
     names: WrongSecrets<Option<Turns>>,
     known: KnownNetworks,
-    /// When any secret was last wrong, if it is remembered.
+    /// The time of the last failed login for any name; `None` if none is remembered.
     last_wrong: Option<Instant>,
 }
 
-/// Hashes of a name, and of the name together with the caller's network.
+/// The keys under which login attempts are counted: a hash of the login name, and one of the name together with the caller's network.
 #[derive(Clone, Copy)]
 struct LoginKey {
     name: u64,
@@ -93,7 +95,7 @@ impl Default for LoginThrottle {
 }
 
 impl LoginThrottle {
-    /// `capacity` is the number of names whose wrong secrets are counted, and that of pairs of name and address.
+    /// Creates a throttle that counts failed logins for up to `capacity` login names, and for as many pairs of name and address.
     fn with_capacity(capacity: usize) -> Self {
         let state = ThrottleState {
             callers: WrongSecrets::new(capacity, FREE_TRIES - 1),
@@ -137,7 +139,7 @@ impl LoginThrottle {
         state.turns(key, now).map_or(Ok(()), |turns| turns.ask(key.caller, wrong, &self.hasher, now))
     }
 
-    /// Counts a wrong secret.
+    /// Counts a login with a wrong password or secret for `name` from the address `from`.
     pub fn record_failure(&self, name: &str, from: IpAddr, now: Instant) {
         let key = self.key(name, from);
         self.lock().record_wrong(key, now);
@@ -146,10 +148,10 @@ impl LoginThrottle {
         self.success_slot(key).store(0, Relaxed);
     }
 
-    /// Remembers that the name signs in from this address, and forgives its wrong secrets there, once in `FORGOTTEN_AFTER`: behind an
-    /// address that many share, the owner's requests would otherwise give an attacker free tries all the time.
+    /// Records a successful login for `name` from this address. It clears the count of failed logins there only once per `FORGOTTEN_AFTER`,
+    /// or the owner's logins would keep giving new tries to an attacker who shares the address.
     ///
-    /// Cheap enough for each request.
+    /// It is cheap enough to call for each request.
     pub fn record_success(&self, name: &str, from: IpAddr, now: Instant) {
         let key = self.key(name, from);
         let began = self.began.get_or_init(|| now);
@@ -179,14 +181,16 @@ impl LoginThrottle {
 }
 
 impl ThrottleState {
-    /// The number of wrong secrets for the name from this address, or how long it has to wait because of them.
+    /// Returns the number of failed logins for this name from this address. The error is how long the caller still has to wait because of
+    /// them.
     fn check_caller(&mut self, key: LoginKey, now: Instant) -> Result<u32, Duration> {
         let Some(caller) = self.callers.get(key.caller, now) else { return Ok(0) };
         let left = (caller.last + wait_after(caller.count)).saturating_duration_since(now);
         if left.is_zero() { Ok(caller.count) } else { Err(left) }
     }
 
-    /// Returns the name's turn state if this caller must wait for a turn: the name is under attack and the caller's network is unknown.
+    /// Returns the state that lets one caller at a time try this login name, if it applies to this caller: the name has had too many failed
+    /// logins, and has not signed in from the caller's network lately.
     fn turns(&mut self, key: LoginKey, now: Instant) -> Option<&mut Turns> {
         let turns = self.names.get(key.name, now)?.more.as_mut()?;
         (!self.known.contains(key, now)).then_some(turns)
@@ -214,7 +218,7 @@ impl ThrottleState {
         }
     }
 
-    /// Frees the memory if no wrong secret counts any more. Returns whether none does.
+    /// Clears the tables of failed logins if all their counts have expired. Returns whether no failed login is remembered any more.
     fn forget(&mut self, now: Instant) -> bool {
         let is_over = self.last_wrong.is_none_or(|last| is_forgotten(last, now));
         if is_over && self.last_wrong.take().is_some() {
@@ -225,7 +229,7 @@ impl ThrottleState {
     }
 }
 
-/// How long an address waits after its last wrong secret.
+/// Returns how long an address has to wait after its last failed login, when it has had `wrong` of them for one name.
 fn wait_after(wrong: u32) -> Duration {
     match wrong.checked_sub(FREE_TRIES) {
         None => Duration::ZERO,

@@ -36,13 +36,13 @@ pub struct ClientProfile {
     pub name: Arc<str>,
     #[serde(skip_serializing_if = "is_empty")]
     pub note: Arc<str>,
-    /// Selects the limits with a `plan` that count the client's requests.
+    /// The name of the client's plan. Of the limits that set a `plan`, those with this one count the client's requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<Arc<str>>,
     /// The client's id in other systems, such as Kong's `custom_id`.
     #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
     pub reference: Option<Arc<str>>,
-    /// The source of the import that has set `reference`; `None` if an operator has.
+    /// The name of the import source, such as another gateway, that has set `reference`; `None` if an operator has set it.
     #[serde(rename = "ref_source", skip_serializing_if = "Option::is_none")]
     pub reference_source: Option<Arc<str>>,
     /// The name that the client has where an import took it from, if it is not `name`.
@@ -148,7 +148,7 @@ pub struct ApiKeyTerms {
     /// such a key again.
     #[serde(skip_serializing_if = "is_false")]
     pub missing: bool,
-    /// Why the key must not be used, according to the last import that said anything about it.
+    /// Why the API key must not be used, according to the last import from another gateway that said anything about it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub blocked: Option<Arc<str>>,
     /// The networks that an import has set. An import lifts only these, and none that an operator has set.

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::{sync::Arc, time::Duration};
 
-/// A token is refreshed when a fifth of its life is left, but no earlier than this before its end.
+/// A session's token is refreshed when a fifth of its lifetime is left, but at most this many seconds before it expires.
 const EARLY_MAX: u64 = 60;
 
 /// While the issuer's user info fails, a session asks again after so many seconds.
@@ -30,7 +30,8 @@ const USER_INFO_RETRY: u64 = 30;
 /// The allowed clock skew between nodes, in seconds: a logout also ends sessions that seem to have begun this much later.
 const CLOCKS_APART_MAX: u64 = 30;
 
-/// The claims by which an operator can name a user, beside that of the client.
+/// The claims by which an operator can name a user whose sessions are to be revoked, in addition to the claim that is configured as the
+/// client's name.
 const USER_CLAIMS: [&str; 4] = ["sub", "oid", "email", "preferred_username"];
 
 /// The tokens and claims that an OIDC issuer has returned for an authorization code or a refresh token. It has secrets, so it cannot be
@@ -46,7 +47,7 @@ pub struct Grant {
     pub issued: u64,
     pub lifetime: u64,
     pub origins: Option<ClaimOrigins>,
-    /// The claims from one source only, set instead of `claims` after an incomplete refresh.
+    /// The claims from only the ID token or only the user info. It is set instead of `claims` if a refresh returned only one of the two.
     pub part: Option<ClaimPart>,
     pub has_user_info_failed: bool,
     /// Why claims are missing, for operators.
@@ -73,7 +74,7 @@ pub struct Session {
     /// The ID token, kept for the logout at the issuer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id_token: Option<String>,
-    /// Set while claims could not be renewed: the end of the last token that came with all of them.
+    /// Set while refreshes fail to renew all of the session's claims: the expiry of the last token that came with all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     confirmed_until: Option<u64>,
     /// The id of the first session of this user in this browser, if later logins have replaced it. One logout ends them all.
@@ -121,7 +122,7 @@ pub enum Standing {
     Due,
     /// The session cannot be used without a refresh.
     NeedsRefresh,
-    /// The session's claims are older than `stale_ok` allows, and a refresh has just failed to renew them.
+    /// The session's claims have been expired for longer than the `stale_ok` setting allows, and a refresh has just failed to renew them.
     Unconfirmed,
     Over(SessionFault),
 }

@@ -29,8 +29,8 @@ use verified_tokens::VerifiedTokens;
 /// The most keys that are tried on a token that does not name its key.
 const TRIES_MAX: usize = 8;
 
-/// The prefix of a placeholder key id that means "any key set except the one with this checksum". Nodes request it from each other like a
-/// real key id.
+/// The prefix of a placeholder key id that means "any key set (JWKS) of the issuer except the one with this checksum". Nodes request it
+/// from each other like a real key id, in order to get a changed key set.
 const OTHER_KEYS: &str = "\0other than ";
 
 /// Accepts the tokens of one provider.
@@ -46,7 +46,7 @@ struct CurrentKeys {
     set: KeySet,
     /// The bytes that the key set was parsed from.
     source: Vec<u8>,
-    /// A placeholder key id that counts as unknown until the key set changes.
+    /// A placeholder key id that counts as unknown until the issuer's key set changes, so that asking for it means asking for other keys.
     other_keys: String,
     verified: VerifiedTokens,
 }
@@ -93,7 +93,7 @@ impl TokenVerifier {
         self.keys.load().as_ref().map(|keys| keys.source.clone())
     }
 
-    /// Forgets keys that are too old.
+    /// Drops all of the issuer's keys. Called when fetches have failed for so long that the keys must no longer verify tokens.
     pub fn clear_keys(&self) {
         self.keys.store(None);
     }
@@ -104,18 +104,19 @@ impl TokenVerifier {
         read(keys.as_ref().map_or(&[], |keys| keys.set.keys()))
     }
 
-    /// The keys of the issuer that verify no token.
+    /// Returns the keys in the issuer's key set (JWKS) that cannot be used to verify JWTs, each with the reason.
     pub fn unused_keys(&self) -> Vec<UnusedKey> {
         self.keys.load().as_ref().map_or_else(Vec::new, |keys| keys.set.unused().to_vec())
     }
 
-    /// Whether a key has this id, or the id is one of [`Self::other_keys`] and the keys have changed since.
+    /// Whether the issuer's current key set may have a key with this id. A placeholder id from [`Self::other_keys`] counts as known once
+    /// the key set has changed.
     pub fn knows_key(&self, id: &str) -> bool {
         self.keys.load().as_ref().is_some_and(|keys| if id.starts_with(OTHER_KEYS) { keys.other_keys != id } else { keys.set.knows(id) })
     }
 
-    /// Returns a placeholder key id that stays unknown until the keys change. An issuer may replace a key under its old id, or give it
-    /// none.
+    /// Returns a placeholder key id that counts as unknown until the issuer's key set changes. It serves to ask for new keys when no real
+    /// id is missing: an issuer may replace a key under its old id, or give it none.
     pub fn other_keys(&self) -> Option<String> {
         self.keys.load().as_ref().map(|keys| keys.other_keys.clone())
     }

@@ -45,7 +45,7 @@ pub struct SignedHead {
     signatures: Vec<Signature>,
 }
 
-/// Why a request is not taken for the sender's.
+/// Why a webhook request's signature is not accepted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SignatureRefusal {
     /// The request lacks this header.

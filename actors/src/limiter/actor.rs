@@ -28,19 +28,20 @@ use tokio::sync::oneshot;
 /// Time between the sweeps of two neighbouring shards, so that shards are never swept at the same time.
 const STEP: Duration = Duration::from_millis(50);
 
-/// Time between two sweeps of one shard. Each sweep visits a bounded number of cells and goes on where the last one
-/// ended.
+/// The time between two sweeps of one rate limiter shard for idle keys. Each sweep visits a bounded number of token buckets and goes on
+/// where the last one ended.
 const ROUND: Duration = STEP.saturating_mul(SHARDS as u32);
 
-/// Most messages that wait for one shard. Lost ones do no harm, because nodes repeat their reports.
+/// The most messages from other nodes that may wait for one rate limiter shard. Dropped ones do no harm, because nodes repeat their
+/// reports.
 const MESSAGES_MAX: usize = 64;
 
-/// Low bits of a shard's incarnation number, which count within one process. Each start of the actor gets 256 numbers.
-/// It moves to the next one when its item numbers run out.
+/// How many low bits of a shard's incarnation number, which orders its messages to other nodes, count within one process. Each start of the
+/// shard's actor gets 256 incarnation numbers, and moves to the next one when the sequence numbers of its message items run out.
 const INCARNATION_BITS: u32 = 20;
 const START_BITS: u32 = 8;
 
-/// Most queries that wait for one shard.
+/// The most status queries that may wait for the actor of one rate limiter shard. Further ones are refused.
 const QUERIES_MAX: usize = 16;
 
 /// The rate limiter's access to the cluster: its members, and sending messages to them.
@@ -63,7 +64,7 @@ pub trait ClusterHandle: Send + Sync + 'static {
     fn send_message(&self, to: &Arc<str>, message: LimitMessage);
 }
 
-/// Queues of one shard: for messages of other nodes, and for queries.
+/// The senders to the actor of one rate limiter shard: one for messages from other nodes, and one for status queries.
 #[derive(Clone)]
 pub struct ShardHandle {
     messages: MailboxSender<ShardMessage>,
@@ -74,8 +75,8 @@ pub struct ShardHandle {
 #[derive(Clone, Default)]
 pub struct ShardHandles(Vec<ShardHandle>);
 
-/// The actor of one of the [`SHARDS`], to be added to the supervisor `limits`, and its handle. Without `cluster` the
-/// node counts alone.
+/// Creates the actor of one of the rate limiter's [`SHARDS`], to be added to the supervisor `limits`, and its handle. Without `cluster`,
+/// the node enforces its limits alone.
 pub fn child(
     limits: &SupervisorHandle,
     limiter: &Arc<Limiter>,
@@ -164,7 +165,7 @@ struct ShardActor {
     cluster_sync: Option<ClusterSync>,
 }
 
-/// The state with which a shard counts together with other nodes. Only a node in a cluster has it.
+/// The state with which a rate limiter shard exchanges usage with other nodes. Only a node in a cluster has it.
 struct ClusterSync {
     cluster: Arc<dyn ClusterHandle>,
     shard_sync: ShardSync,

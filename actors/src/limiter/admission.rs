@@ -83,8 +83,8 @@ impl Limiter {
         }
     }
 
-    /// Takes tokens of every limit that grants. If a limit that is not in shadow mode refuses, takes nothing and counts
-    /// the refusal.
+    /// Takes a request's tokens from every limit that has enough. If a limit has too few and is not in shadow (dry-run) mode, it takes
+    /// nothing and counts the refusal.
     fn take_all<'a>(&'a self, checks: &[LimitCheck<'a>], now: u64) -> (InlineList<(LimitCheck<'a>, Receipt<'a>)>, Decision) {
         let mut verdicts = InlineList::new();
         for check in checks {
@@ -106,7 +106,8 @@ impl Limiter {
         (taken, Decision::new(granted, verdicts))
     }
 
-    /// Takes tokens from each limit that granted. Returns false, with nothing taken, if another request has emptied one in the meantime.
+    /// Takes a request's tokens from each limit whose verdict in `verdicts` is a grant. Returns false, with nothing taken, if another
+    /// request has emptied one of the token buckets in the meantime.
     fn take_each<'a>(
         &'a self,
         checks: &[LimitCheck<'a>],

@@ -22,10 +22,10 @@ const GENERATION_BITS: u32 = 8;
 /// are refused.
 pub(crate) const LAST_TICK: u64 = (1 << (64 - GENERATION_BITS)) - 1;
 
-/// The largest debt of a bucket, in ticks: four and a half years.
+/// The largest debt of a token bucket (the time until it is full), in clock ticks of 4 ns: four and a half years.
 const DEBT_MAX: u64 = 1 << 55;
 
-/// Converts instants to ticks since the epoch.
+/// The rate limiter's clock, which converts instants to ticks of 4 ns since the limiter's start time (its epoch).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TickClock {
     epoch: Instant,
@@ -42,7 +42,7 @@ impl TickClock {
         self.epoch
     }
 
-    /// Converts an instant to ticks since the epoch. An instant before the epoch counts as the epoch.
+    /// Converts an instant to ticks of 4 ns since the clock's start (its epoch). An earlier instant gives 0.
     pub(crate) fn ticks(self, now: Instant) -> u64 {
         let since = now.saturating_duration_since(self.epoch);
         let whole = since.as_secs().saturating_mul(Self::TICKS_PER_SECOND);
@@ -59,11 +59,10 @@ pub(crate) fn ticks(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos() / u128::from(TICK_NANOS)).unwrap_or(u64::MAX)
 }
 
-/// The state of a bucket in 64 bits: 56 bits of time and 8 bits of generation.
+/// The state of a token bucket in 64 bits: 56 for the clock tick at which it is full, and 8 for a generation number.
 ///
-/// The generation changes whenever earlier takes stop counting: when something is taken after the bucket was full, and
-/// when the cell goes to another key. So the generation alone tells whether the debt still contains an earlier take,
-/// which can then be given back.
+/// The generation changes whenever tokens taken earlier stop counting: when tokens are taken after the bucket was full, and when the bucket
+/// goes to another key. So the generation alone tells whether tokens taken earlier can still be given back.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct BucketState(pub(crate) u64);
 
@@ -90,12 +89,12 @@ impl BucketState {
     }
 }
 
-/// A rate and a burst, in ticks.
+/// A token bucket's refill rate and capacity (burst), expressed in ticks of the rate limiter's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BucketRule {
     /// The clock ticks that it takes to refill one token; at least one.
     pub(crate) interval: u64,
-    /// The debt of an empty bucket: `burst` intervals.
+    /// The clock ticks that an empty token bucket takes to refill: `burst` times `interval`.
     pub(crate) tolerance: u64,
     /// The capacity of the bucket, in whole tokens.
     pub(crate) burst: u64,
@@ -111,19 +110,20 @@ impl BucketRule {
         Self { interval, tolerance: burst * interval, burst }
     }
 
-    /// For a quota: each token costs one tick. The quota's clock stands still within a window, so nothing is refilled.
+    /// Creates the rule for a quota of `count` tokens, in which each token costs one clock tick. The quota's clock stands still within a
+    /// time window, so nothing is refilled.
     pub(crate) fn for_quota(count: u64) -> Self {
         Self { interval: 1, tolerance: count, burst: count }
     }
 
-    /// The rule in tokens and seconds, as nodes exchange it.
+    /// Returns the rate in tokens per second and the burst in tokens, the form in which nodes exchange them.
     pub(crate) fn terms(self) -> RateTerms {
         RateTerms::new(TickClock::TICKS_PER_SECOND as f64 / self.interval as f64, self.burst as f64)
     }
 
-    /// The debt of a bucket with `left` tokens. `left` may be negative, down to one burst or half a second of the rate, whichever is more.
-    /// That bounds how long a key waits. With `carries_debt`, `left` may go down to minus the tokens that are refilled in
-    /// `CARRIED_DEBT_MAX`.
+    /// Returns the debt (the clock ticks until it is full) of a token bucket with `left` tokens. `left` may be negative, down to one burst
+    /// or half a second of the rate, whichever is more. That bounds how long a key waits. With `carries_debt`, `left` may go down to minus
+    /// the tokens that are refilled in `CARRIED_DEBT_MAX`.
     pub(crate) fn debt_for(self, left: f64, carries_debt: bool) -> u64 {
         let RateTerms { rate, burst, .. } = self.terms();
         let left = left.max(if carries_debt { -rate * CARRIED_DEBT_MAX.as_secs_f64() } else { -burst.max(rate / 2.0) });
@@ -131,12 +131,12 @@ impl BucketRule {
         ((burst - left).max(0.0) * self.interval as f64) as u64
     }
 
-    /// Tokens in a bucket with this debt; negative if it owes more than it can hold.
+    /// Returns the tokens in a token bucket that is `debt` clock ticks from being full; negative if it is overdrawn.
     pub(crate) fn tokens_left(self, debt: u64) -> f64 {
         self.burst as f64 - debt as f64 / self.interval as f64
     }
 
-    /// Whether a bucket with this debt has `cost` tokens.
+    /// Whether a token bucket that is `debt` clock ticks from being full has `cost` tokens.
     pub(crate) fn grants(self, debt: u64, cost: u64) -> bool {
         cost <= self.burst && debt.saturating_add(cost * self.interval) <= self.tolerance
     }
@@ -153,26 +153,28 @@ impl BucketRule {
         if time > LAST_TICK { Err(debt) } else { Ok(BucketState::new(time, generation)) }
     }
 
-    /// The bucket after giving back `cost` that was taken in `generation`. `None` if the bucket has been full since: it
-    /// owes nothing for the take, and giving it back would add tokens.
+    /// Returns the token bucket's state after a refund of `cost` tokens that were taken when its state had this `generation`. `None` if the
+    /// bucket has been full since, because the refund would then add tokens.
     pub(crate) fn give_back(self, state: BucketState, generation: u8, cost: u64) -> Option<BucketState> {
         let cost = if planted("refund-twice") { 2 * cost } else { cost };
         (state.generation() == generation).then(|| BucketState::new(state.full_at().saturating_sub(cost * self.interval), generation))
     }
 
-    /// Converts a debt under the rule `before` into one that leaves the bucket equally full.
+    /// Converts a token bucket's debt (the clock ticks until it is full) from the rule `before` to this rule, so that it stays equally
+    /// full.
     pub(crate) fn rescale_debt(self, debt: u64, before: Self) -> u64 {
         let debt = u128::from(debt) * u128::from(self.tolerance) / u128::from(before.tolerance);
         // A debt beyond an empty bucket is cut to that, so that the key waits no longer than a refill takes.
         u64::try_from(debt).unwrap_or(u64::MAX).min(self.tolerance)
     }
 
-    /// Whole tokens in a bucket with this debt.
+    /// Returns the whole tokens in a token bucket that is `debt` clock ticks from being full.
     pub(crate) fn remaining(self, debt: u64) -> u64 {
         self.tolerance.saturating_sub(debt) / self.interval
     }
 
-    /// Ticks until a bucket with this debt has `cost` tokens; `None` if it can never hold as many.
+    /// Returns the clock ticks until a token bucket that is `debt` ticks from being full has `cost` tokens; `None` if it cannot hold as
+    /// many.
     pub(crate) fn wait(self, debt: u64, cost: u64) -> Option<u64> {
         (cost <= self.burst).then(|| debt.saturating_add(cost * self.interval).saturating_sub(self.tolerance))
     }

@@ -41,28 +41,28 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct BucketCell {
-    /// [`KeyHash::hash`]; 0 while the cell is vacant.
+    /// The [`KeyHash::hash`] of the rate limit key that this token bucket is assigned to; 0 while it is unassigned.
     key: AtomicU64,
-    /// [`BucketState`]: the bucket by the limit's own rate and burst, which holds whatever the cluster grants. Named
-    /// after GCRA's theoretical arrival time.
+    /// The [`BucketState`] of the local token bucket with the limit's full rate and burst, which applies regardless of the share that the
+    /// cluster grants to this node. Named after GCRA's theoretical arrival time.
     tat: AtomicU64,
     /// The share of the rate limit that the node owning the key has granted to this node, as a [`PackedLease`]. For a quota, it holds the
     /// tokens used by other nodes instead.
     lease: AtomicU64,
-    /// [`LeaseBalance`]: tokens earned by the lease and not spent. In a quota's cell: the
-    /// [`WindowStart`](cluster::limits::WindowStart) of the counts.
+    /// The unspent tokens of this node's share (lease) of the rate limit, as a [`LeaseBalance`]. For a quota, it holds the
+    /// [`WindowStart`](cluster::limits::WindowStart) of the counts instead.
     lease_balance: AtomicU64,
     /// The tokens granted since this bucket was assigned to its rate limit key. Only grows.
     admitted: AtomicU64,
-    /// Tokens refused since the key got the cell, without requests that another limit refused. Only grows. In a quota's
-    /// cell: tokens of requests that are not decided yet.
+    /// The tokens refused since this bucket was assigned to its key, excluding requests that another limit refused. Only grows. For a
+    /// quota, it holds the tokens of requests that are not yet admitted or refused instead.
     refused: AtomicU64,
-    /// Bits 0 and 1: [`WATCHED`] and [`REPORT_DUE`]. Bits 2 to 31: the time up to which the node has used its
-    /// unreported share; in a quota's cell the number of the window in which other nodes were last heard. Bits 32 to
-    /// 63: the admitted tokens that an owner has confirmed.
+    /// The state of usage reports to the node that owns the key. Bits 0 and 1: [`WATCHED`] and [`REPORT_DUE`]. Bits 2 to 31: the time at
+    /// which the tokens that may be admitted without a report are refilled; for a quota, the number of the window in which other nodes'
+    /// usage was last stored. Bits 32 to 63: the admitted tokens that the owner has confirmed.
     watch: AtomicU64,
-    /// Upper half: [`KeyHash::check`]. Lower half: the number of the limit, or the next free cell while this one is
-    /// vacant.
+    /// The upper 32 bits hold the key's [`KeyHash::check`]. The lower 32 bits hold the node-local id of the key's limit or, while this
+    /// bucket is unassigned, the link to the next entry of the free list.
     misc: AtomicU64,
 }
 
@@ -99,8 +99,9 @@ impl BucketCell {
         }
     }
 
-    /// Takes `cost` tokens like `take`, for a leased limit. If a lease binds, its balance has to cover the cost as well. If the balance
-    /// refuses, the returned debt takes as long to pay off as the balance takes to cover the cost.
+    /// Takes `cost` tokens like `take`, for a limit of which this node is granted a share (a lease). While a lease is in effect, its
+    /// unspent tokens have to cover the cost as well. If they do not, the returned debt (clock ticks until the bucket is full) is chosen so
+    /// that the caller's wait equals the time until they do.
     #[inline]
     pub(crate) fn take_leased(&self, key: KeyHash, rule: BucketRule, now: u64, cost: u64) -> Option<Result<BucketState, u64>> {
         let packed = self.packed_lease();
@@ -135,7 +136,8 @@ impl BucketCell {
         }
     }
 
-    /// Adds `ticks` to the debt of `key`'s bucket, up to `debt_max`, whatever it has left. `None` if the cell does not belong to the key.
+    /// Adds `ticks` to the time that `key`'s token bucket needs to refill (its debt), up to `debt_max`, even if the bucket is empty. `None`
+    /// if this cell does not hold the key's bucket.
     pub(crate) fn charge(&self, key: KeyHash, now: u64, ticks: u64, debt_max: u64) -> Option<BucketState> {
         loop {
             let state = self.bucket();
@@ -225,7 +227,7 @@ impl BucketCell {
         LeaseBalance(self.lease_balance.load(Relaxed))
     }
 
-    /// Sets the cell's report flags. Returns true if any of them was not set before.
+    /// Sets flags that mark the rate limit key for usage reports. Returns true if any of them was not set before.
     #[inline]
     pub(crate) fn set_flags(&self, flags: u64) -> bool {
         // Load first: the flags are nearly always set, and a load does not claim the cache line.
@@ -279,8 +281,8 @@ impl BucketCell {
         self.watch.fetch_and(!flags, Relaxed);
     }
 
-    /// Gives back `cost` tokens that were taken in `generation`. Returns false if the bucket has been full since, and
-    /// so owes nothing for them.
+    /// Refunds `cost` tokens that were taken when the token bucket's state had this `generation`. Returns false if the bucket has been full
+    /// since, so that there is nothing to refund.
     pub(crate) fn give_back(&self, rule: BucketRule, generation: u8, cost: u64) -> bool {
         loop {
             let state = self.bucket();
@@ -298,7 +300,7 @@ impl BucketCell {
         self.belongs_to(key).then(|| state.debt(now))
     }
 
-    /// Makes the bucket full no earlier than at `floor`.
+    /// Removes tokens if necessary, so that the token bucket is full no earlier than at the clock tick `floor`.
     pub(crate) fn raise_full_at(&self, floor: u64) {
         loop {
             let state = self.bucket();
@@ -309,7 +311,8 @@ impl BucketCell {
         }
     }
 
-    /// Converts the bucket to another rule and leaves it as full as it was, if it belongs to a key of `limit`.
+    /// Converts the token bucket from the rate and burst of `previous` to those of `rule`, and leaves it as full as it was. Does nothing
+    /// unless its key belongs to the limit with the node-local id `limit`.
     pub(crate) fn rescale(&self, limit: u32, previous: BucketRule, rule: BucketRule, now: u64) {
         loop {
             let state = self.bucket();
@@ -324,7 +327,7 @@ impl BucketCell {
         }
     }
 
-    /// Fills the bucket. Earlier takes can no longer be given back.
+    /// Fills the token bucket completely. Tokens that were taken earlier can no longer be refunded.
     pub(crate) fn refill(&self, now: u64) {
         loop {
             let state = self.bucket();
@@ -334,8 +337,8 @@ impl BucketCell {
         }
     }
 
-    /// For a quota: like [`BucketCell::take`], and counts the cost as pending until the request is admitted or refused
-    /// by something else. `refused` holds the pending tokens.
+    /// Takes tokens from a quota like [`BucketCell::take`], and counts them as pending until the request is admitted, or refused by
+    /// something else. The field `refused` holds the pending tokens.
     pub(crate) fn take_pending(&self, key: KeyHash, rule: BucketRule, time: u64, cost: u64) -> Option<Result<BucketState, u64>> {
         self.refused.fetch_add(cost, Relaxed);
         let taken = self.take(key, rule, time, cost);
@@ -360,8 +363,8 @@ impl BucketCell {
         self.watch.load(Relaxed) >> UNREPORTED_SHIFT & UNREPORTED_TIME
     }
 
-    /// For a quota: stores what other nodes have used in a window. Uses the fields that hold the lease, its balance and
-    /// the unreported share in a rate's cell.
+    /// Stores how much of a quota other nodes have used in a time window. It reuses the fields in which a rate limit's bucket holds this
+    /// node's share (lease), its unspent tokens, and what may be admitted without a report.
     pub(crate) fn set_used_by_others(&self, window: u64, window_start: u64, others: u64) {
         self.lease_balance.store(window_start, Relaxed);
         self.lease.store(others, Relaxed);
@@ -457,7 +460,7 @@ impl BucketCell {
         (hash != 0).then_some((KeyHash { hash, check: (misc >> 32) as u32 }, misc as u32))
     }
 
-    /// The next cell in the shard's list of free cells.
+    /// Returns the link to the next unassigned token bucket in the shard's free list: its id plus one, or 0 at the end.
     pub(crate) fn next_free(&self) -> u32 {
         self.misc.load(Relaxed) as u32
     }

@@ -50,8 +50,8 @@ fn take(cell: &Arc<BucketCell>, key: KeyHash, now: u64) -> thread::JoinHandle<u6
     thread::spawn(move || u64::from(matches!(cell.take(key, RULE, now, 1), Some(Ok(_)))))
 }
 
-/// Runs two requests, each with a key and a time of its own, against a thread that reclaims the cell. Returns in how
-/// many executions the cell was reclaimed, and in how many it was not.
+/// Model-checks two requests, each with a key and a time of its own, against a thread that reassigns their token bucket to another key.
+/// Returns in how many executions the bucket was reassigned, and in how many it was not.
 fn race_with_reclaiming(time: u64, requests: [(KeyHash, u64); 2]) -> (usize, usize) {
     const NOW: u64 = 100;
     let ends = Shared::new([AtomicUsize::new(0), AtomicUsize::new(0)]);

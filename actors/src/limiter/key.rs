@@ -13,10 +13,10 @@ const ABSENT: u8 = 0xfe;
 /// The marker that is hashed after the eight-byte length of a long value in a rate limit key. Shorter values have a one-byte length.
 const LONG: u8 = 0xff;
 
-/// The hash under which a bucket is found.
+/// The keyed hash of a limit's name and a rate limit key, under which the key's token bucket is found.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct KeyHash {
-    /// The bits that locate the bucket's cell. Never 0, because a cell whose key is 0 is vacant.
+    /// The bits that locate the key's token bucket in the table. Never 0, because 0 marks a bucket as unassigned.
     pub(crate) hash: u64,
     pub(crate) check: u32,
 }
@@ -55,7 +55,8 @@ impl KeyHash {
 pub struct KeyHasher(SipHasher13);
 
 impl KeyHasher {
-    /// Starts with the name of the limit, or of the service that balances by a hash. The name is hashed to eight bytes.
+    /// Creates a hasher that is seeded with `name`: that of the limit, or of the service that balances by a hash. The name is first hashed
+    /// to eight bytes.
     pub fn new(seed: &[u8; 16], name: &str) -> Self {
         let empty = SipHasher13::new_with_key(seed);
         let mut hasher = empty;

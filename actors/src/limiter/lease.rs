@@ -9,8 +9,8 @@ use cluster::{
     planted,
 };
 
-/// A lease in 64 bits. From the top: the rate (`f32`), the portion (the upper half of an `f32`), a bit that marks a
-/// lease, and the time from which it binds.
+/// A lease (this node's share of a rate limit) in 64 bits. From the top: its rate (`f32`), the fraction of requested tokens that it admits
+/// (the upper half of an `f32`), a bit that says that there is a lease, and the time at which it takes effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PackedLease(pub(crate) u64);
 
@@ -46,8 +46,8 @@ impl PackedLease {
     }
 }
 
-/// Earned tokens in units of 1/65536, signed, in the upper bits; the time up to which they were earned in the lower
-/// bits.
+/// The unspent tokens of a lease (this node's share of a rate limit). The upper bits hold them in signed units of 1/65536 token, and the
+/// lower bits hold the time up to which they were accrued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LeaseBalance(pub(crate) u64);
 
@@ -79,8 +79,8 @@ impl LeaseBalance {
         self.parts() as f32 / TOKEN
     }
 
-    /// Returns the balance plus the tokens that the lease has earned: by its rate since the last call, or else its portion of a request for
-    /// `asked` tokens.
+    /// Returns this balance plus the tokens that the lease (this node's share of a rate limit) has accrued: by its rate since the last call
+    /// or, if it grants a fraction of all requested tokens, that fraction of `asked`.
     pub(crate) fn accrued(self, lease: Lease, now: u64, asked: u64) -> Self {
         let time = now >> BALANCE_TIME_UNIT;
         let passed = time.wrapping_sub(self.0) & BALANCE_TIME;

@@ -28,22 +28,23 @@ use std::{
 /// How often nodes exchange the state of concurrency limits: the time between two calls of [`PlaceSync::round`].
 pub const PLACE_ROUND_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The most keys that this node shares with others. It counts further ones alone.
+/// The most concurrency limit keys that this node counts together with other nodes. It counts further ones alone.
 const KEYS_MAX: usize = 65_536;
 
 /// The most claims on concurrency slots, one per node and key, that this node tracks as the keys' owner. Further nodes count these keys
 /// alone.
 const CLAIMS_MAX: usize = 131_072;
 
-/// The most items that wait for one peer. Further ones are dropped, and repeated later.
+/// The most messages about concurrency limits that may be queued for one peer. Further ones are dropped, and repeated later.
 const QUEUED_MAX: usize = 16 * ITEMS_MAX;
 
-/// A restarted node takes only its part of a limit until it has had this much time to get its shares from the first peer, or has waited for
-/// [`PEERS_HEARD_WITHIN`] in vain.
+/// How long after its first contact with a peer a restarted node waits to be granted its shares of concurrency limits. Meanwhile it uses
+/// only an equal part of each limit. If no peer is heard, that ends after [`PEERS_HEARD_WITHIN`].
 const SHARES_KNOWN_WITHIN: Duration = Duration::from_secs(1);
 const PEERS_HEARD_WITHIN: Duration = Duration::from_secs(5);
 
-/// After a node has joined, slots of an exact limit are not handed out for this long, unless all live nodes have announced themselves.
+/// After a node has joined, no slots of a concurrency limit with the `EXACT` flag are granted for this long, unless all live nodes have
+/// announced that they take part in sharing concurrency limits.
 const GATHERED_WITHIN: Duration = Duration::from_millis(1_500);
 
 pub struct PlaceSync {
@@ -52,7 +53,7 @@ pub struct PlaceSync {
     /// The other members that have not left, by their ids.
     names: BTreeMap<u64, Arc<str>>,
     heard_at: BTreeMap<u64, Instant>,
-    /// The nodes that count together, this one included.
+    /// The ids of the nodes that share concurrency limits, including this one.
     members: BTreeSet<u64>,
     keys: BTreeMap<KeyHash, ReportedKey>,
     accounts: BTreeMap<KeyHash, PlaceAccount>,
@@ -61,7 +62,7 @@ pub struct PlaceSync {
     changing_accounts: BTreeSet<KeyHash>,
     repeats_at: Instant,
     claims_room: usize,
-    /// Items that are not routed yet, with the peer that has passed them on.
+    /// The messages about concurrency limits that have no next hop yet, each with the peer that forwarded it, if any.
     outgoing: Vec<(PlaceItem, Option<Arc<str>>)>,
     queues: BTreeMap<Arc<str>, VecDeque<PlaceItem>>,
     /// How many nodes shared concurrency limits before this node restarted, and until when it expects to hear from them.
@@ -155,12 +156,13 @@ impl PlaceSync {
         self.names.get(&owner(&self.members, key))
     }
 
-    /// The account of a key that this node owns, unless the key is idle.
+    /// Returns the state from which this node, as the owner of a concurrency limit key, divides the limit among nodes. `None` if the key is
+    /// idle.
     pub fn account(&self, key: LimitKey) -> Option<&PlaceAccount> {
         self.accounts.get(&KeyHash::from_limit_key(key))
     }
 
-    /// How many nodes count together, this one included.
+    /// Returns how many nodes share concurrency limits, including this one.
     pub fn member_count(&self) -> usize {
         self.members.len()
     }
@@ -260,7 +262,7 @@ impl PlaceSync {
         }
     }
 
-    /// Moves the outgoing items to the queues of peers.
+    /// Moves each outgoing message about concurrency limits to the queue of the peer that is its next hop.
     fn route(&mut self, next_hops: impl Fn(&Arc<str>) -> Vec<Arc<str>>) {
         let mut routes = BTreeMap::new();
         for (item, passed_by) in std::mem::take(&mut self.outgoing) {

@@ -207,7 +207,7 @@ impl PlaceCounter {
         PlaceSample { limit: self.limit.load(Relaxed) as u32, held: requests as u32, admitted: (requests >> 32) as u32 }
     }
 
-    /// How many requests were refused since the last call.
+    /// Returns how many requests the concurrency limit has refused for this key since the last call.
     pub(super) fn take_refused(&self) -> u32 {
         self.refused.swap(0, Relaxed)
     }

@@ -23,7 +23,8 @@ use std::{
 /// allocated when a key first needs one.
 pub(crate) const OVERFLOW_BITS: u32 = 10;
 
-/// Counters are split over eight cache lines by key, so that threads rarely write to the same one.
+/// The base-2 logarithm of the number of cache lines (eight) over which a limit's counters are split by key, so that threads rarely write
+/// to the same one.
 const STRIPE_BITS: u32 = 3;
 
 /// One limit in one revision of the configuration. All revisions of a limit share buckets and counters, which belong to
@@ -144,8 +145,9 @@ impl LimitPolicy {
         self.is_quota.then(|| self.state.current_window.load().ticks_left(now))
     }
 
-    /// Marks the limit as one whose requests are [charged](super::Limiter::charge) after they were admitted, so that its buckets keep their
-    /// debt. This holds for all routes and later revisions of the limit, whose keys may still be in debt.
+    /// Marks the limit as one whose requests are [charged](super::Limiter::charge) more tokens after they were admitted, so that its token
+    /// buckets stay overdrawn until they have refilled. This holds for all routes and later configurations of the limit, whose keys may
+    /// still be overdrawn.
     pub fn carry_debt(&self) {
         self.state.carries_debt.store(true, Relaxed);
     }
@@ -172,7 +174,8 @@ impl LimitPolicy {
         self.partitioned
     }
 
-    /// Counts a request that no bucket of this node has decided.
+    /// Counts a request as granted or refused in the limit's counters, when no tokens were taken on this node: for example, when another
+    /// node or a concurrency limit has decided it.
     pub fn count_decision(&self, key: KeyHash, granted: bool) {
         let stripe = self.state.stripe(key);
         let counter = match (granted, self.is_shadow()) {
@@ -188,7 +191,7 @@ impl LimitPolicy {
         duration(self.rule.interval)
     }
 
-    /// Decisions since the limit was first seen, over all its revisions.
+    /// Returns how many requests the limit has granted and refused since it was first configured, across configuration reloads.
     pub fn counts(&self) -> LimitCounts {
         self.state.counts()
     }
@@ -208,7 +211,7 @@ pub struct LimitCounts {
     /// Admitted requests that this limit granted.
     pub granted: u64,
     pub refused: u64,
-    /// Requests that this limit would have refused outside shadow mode.
+    /// Requests that this limit would have refused, but let pass because it is in shadow (dry-run) mode.
     pub shadow_refused: u64,
     /// How often tokens were taken from a shared overflow bucket, because the rate limit key had no bucket of its own.
     pub overflowed: u64,
@@ -229,7 +232,7 @@ pub(crate) struct LimitState {
     pub(crate) current_window: CurrentWindow,
     /// Whether any route charges this limit after admitting requests, or could have. The registry reads the flag, too.
     pub(crate) carries_debt: Arc<AtomicBool>,
-    /// Counts of the previous state of this limit, for example under another quota window.
+    /// The decision counts taken over from an earlier state of this limit, for example from before its quota window was reconfigured.
     before: LimitCounts,
 }
 
@@ -257,7 +260,7 @@ impl LimitState {
         }
     }
 
-    /// Identifies the limit in the cells of this process. Other nodes do not know it.
+    /// Returns the node-local id by which token buckets refer to this limit. Other nodes do not know it.
     pub(crate) fn number(&self) -> u32 {
         self.number
     }
@@ -275,7 +278,8 @@ impl LimitState {
         &self.stripes[key.upper_bits(STRIPE_BITS)]
     }
 
-    /// The overflow cell of `key`, if the limit has allocated its overflow cells.
+    /// Returns the overflow bucket that `key` shares with other keys when the bucket table is full, if the limit has allocated such
+    /// buckets.
     pub(crate) fn existing_overflow_cell(&self, key: KeyHash) -> Option<&BucketCell> {
         self.overflow_cells.get().map(|cells| &cells[key.upper_bits(OVERFLOW_BITS)])
     }
@@ -291,7 +295,7 @@ impl LimitState {
         &cells[key.upper_bits(OVERFLOW_BITS)]
     }
 
-    /// All overflow cells, or none if they are not allocated.
+    /// Returns the limit's overflow buckets, which keys share when the bucket table is full; empty if they are not allocated.
     pub(crate) fn overflow_cells(&self) -> &[BucketCell] {
         self.overflow_cells.get().map_or(&[], |cells| cells)
     }

@@ -32,18 +32,18 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// How far a quota's clock jumps at least between two windows of a day or more, in ticks. A token costs one tick, and no key can use as
-/// many tokens in one window.
+/// The least number of ticks by which a quota's clock jumps when a window of a day or more ends, which refills its token buckets. A token
+/// costs one tick, and no key can use this many tokens in one window.
 const WINDOW_DISTANCE: u64 = 1 << 40;
 
 /// The largest backward step of the wall clock that does not reopen a quota's previous window; at most the window's length applies. The
 /// clock that a window's buckets see is ahead of the window's end by as much.
 const CORRECTION_MAX: Duration = Duration::from_secs(3_600);
 
-/// When to check again if no quota has a window.
+/// The longest wait before the next check whether a new quota window has begun. It also applies if there is no quota.
 const RECHECK_AFTER: Duration = Duration::from_secs(3_600);
 
-/// The window that a quota is in.
+/// The time window, such as a calendar hour or day, in which a quota is currently counted.
 #[derive(Debug, Default)]
 pub(crate) struct CurrentWindow(ArcSwap<WindowClock>);
 
@@ -67,7 +67,7 @@ pub(crate) struct QuotaCounters {
     pub(super) unsaved_shards: AtomicU64,
     /// Held while counts are saved, so that older ones never overwrite newer ones.
     pub(super) save_lock: Mutex<()>,
-    /// Whether the node has yet to learn what other nodes have used.
+    /// Whether the node has yet to learn how much of the cluster-wide quotas other nodes have used.
     pub(super) awaits_peers: AtomicBool,
 }
 
@@ -86,7 +86,7 @@ pub(super) struct ActiveQuota {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NotAQuota;
 
-/// What a node knows about one key of a quota.
+/// The usage of one quota key in one time window: the tokens used by this node, and those used by other nodes as far as it knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct QuotaCounts {
     pub(super) window_start: WindowStart,
@@ -143,13 +143,13 @@ impl CurrentWindow {
 }
 
 impl WindowClock {
-    /// Ticks until the window ends.
+    /// Returns the clock ticks from `now` until the quota's time window ends.
     pub(crate) fn ticks_left(&self, now: u64) -> u64 {
         self.ends.saturating_sub(now)
     }
 
-    /// Returns how many ticks the quota's clock jumps at least when the next window begins. That is less than the window lasts, or the
-    /// clock would run ahead of real time for good.
+    /// Returns the least number of ticks by which the quota's clock jumps when the next window begins, which refills its token buckets.
+    /// That is less than the window lasts, or the clock would run ahead of real time for good.
     pub(super) fn distance(&self) -> u64 {
         match self.until.saturating_sub(self.begins) {
             1..=60 => 1 << 33,
@@ -250,8 +250,8 @@ impl QuotaCounters {
 }
 
 impl Limiter {
-    /// Starts the windows whose time has come. Returns when to call it again: when the next window begins, and at least
-    /// once an hour in case the wall clock is corrected. Also call it when a revision with new limits is prepared.
+    /// Starts a new time window for each quota whose window has ended. Returns when to call it again: when the next window begins, and at
+    /// least once an hour in case the wall clock is corrected. Also call it when a configuration with new limits is prepared.
     pub fn open_quota_windows(&self, wall: SystemTime, now: Instant) -> Duration {
         let now = self.clock.ticks(now);
         let mut registry = self.registry();
@@ -278,14 +278,14 @@ impl Limiter {
         registry.active_quota(registry.limit_by_id(id)?)
     }
 
-    /// The quota with this number on this node.
+    /// Returns the quota of the limit with this node-local id, with its current time window.
     pub(super) fn quota_by_number(&self, number: u32) -> Option<ActiveQuota> {
         let registry = self.registry();
         registry.active_quota(registry.limits.get(&number)?)
     }
 
-    /// Marks a quota's key as used, so that it is saved and reported to the holders of its account. Reports it at once
-    /// if all nodes together could have used a large part of the rest without reports.
+    /// Marks a quota key as used, so that its usage is saved and reported to the nodes that store its total. Reports it at once if all
+    /// nodes together could have used a large part of the remaining quota without reports.
     #[inline]
     pub(super) fn mark_quota_used(&self, check: &LimitCheck<'_>, cell: &BucketCell) {
         self.quotas.mark_unsaved(check.key.upper_bits(SHARD_BITS));
@@ -341,7 +341,7 @@ impl Limiter {
         self.recent_resets.is_confirmed(limit_key, reset.0, member)
     }
 
-    /// Fills the bucket of a rate's key.
+    /// Resets a rate limit key on this node: fills its token bucket and drops its lease (this node's granted share).
     pub(super) fn refill_bucket(&self, key: KeyHash, now: Instant) {
         let now = self.clock.ticks(now);
         if let Some(cell) = self.table.find(key) {
@@ -376,7 +376,7 @@ impl Limiter {
         Some(KeyUsage { admitted, offered: admitted })
     }
 
-    /// The quota account of a key, if this node holds one.
+    /// Returns a quota key's usage by member in the current window (its account), if this node stores it.
     pub fn quota_account(&self, limit_key: &LimitKey) -> Result<Option<QuotaAccount>, NotAQuota> {
         let quota = self.quota_by_id(limit_key.limit).ok_or(NotAQuota)?;
         let ledger = self.quotas.ledger(KeyHash::from_limit_key(*limit_key).upper_bits(SHARD_BITS));

@@ -24,9 +24,9 @@ fn row(limit_key: &LimitKey, window_start: u64, member: u64, used: u64) -> Quota
 }
 
 impl Limiter {
-    /// Calls `write` with the counts to save: those of [`SHARDS`] that have changed since they were last saved,
-    /// beginning with the shard after `after`, until there are `most` rows. The lock is held until `write` returns, so
-    /// that older counts never overwrite newer ones.
+    /// Calls `write` with the quota usage to save: that of the [`SHARDS`] which have changed since they were last saved, beginning with the
+    /// shard after `after`, until there are `most` rows. A lock is held until `write` returns, so that older counts never overwrite newer
+    /// ones.
     pub fn save_quotas<T>(&self, after: usize, most: usize, write: impl FnOnce(Vec<(usize, Vec<QuotaRow>)>) -> T) -> T {
         let _writing = lock(&self.quotas.save_lock);
         write(self.take_unsaved_rows(after, most))
@@ -73,7 +73,7 @@ impl Limiter {
         rows
     }
 
-    /// Returns the rows of a shard's quota accounts, one per key and member, and the total of each account.
+    /// Returns the cluster-wide quota usage that this node stores for a shard: one row per key and member, and the total of each key.
     fn rows_of_accounts(&self, shard: usize) -> (Vec<QuotaRow>, BTreeMap<LimitKey, u64>) {
         let accounts = self.quotas.ledger(shard);
         let rows = |(limit_key, account): (&LimitKey, &QuotaAccount)| {
@@ -152,8 +152,8 @@ impl Limiter {
         self.merge_quota_counts(quota, KeyHash::from_limit_key(limit_key), counts, true, now);
     }
 
-    /// Marks the counts of other nodes as unknown until [`finish_peer_quotas`](Self::finish_peer_quotas) is called.
-    /// Does nothing if no quota is counted by the whole cluster.
+    /// Marks the quota usage of other nodes as unknown until [`finish_peer_quotas`](Self::finish_peer_quotas) is called. Does nothing if no
+    /// quota is counted by the whole cluster.
     pub fn await_peer_quotas(&self) {
         let shared = self.registry().limits.values().any(|known| known.limit.quota.is_some() && known.limit.scope == LimitScope::Cluster);
         self.quotas.awaits_peers.store(shared, Relaxed);

@@ -31,8 +31,8 @@ const INTERVAL_MIN: Duration = Duration::from_millis(20);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The longest time until this node reports its use of a quota to other nodes, however little it has used.
 const KNOWN_WITHIN: Duration = Duration::from_secs(10);
-/// Reports without a reply are repeated after a second, then at doubling intervals up to this one: the other node may
-/// not have the quota.
+/// The longest wait before a quota usage report without a reply is repeated. The wait starts at a second and doubles, because the other
+/// node may not have the quota configured.
 const PATIENCE_MAX: Duration = Duration::from_secs(300);
 
 /// How long a node that holds a replica of a quota key's usage waits before it updates the other replicas, unless the quota is nearly used
@@ -76,11 +76,11 @@ pub(super) struct QuotaSync {
 struct HolderUpdate {
     due: Instant,
     patience: Duration,
-    /// The quota tokens used since the account's other holders were last updated.
+    /// The quota tokens used since this node last updated the other nodes that hold a replica of the key's usage.
     more: u64,
 }
 
-/// A quota's key that this node has requests for.
+/// The state of the usage reports for a quota key that has had requests on this node.
 #[derive(Clone, Copy, Debug)]
 struct WatchedQuotaKey {
     limit: u32,
@@ -97,7 +97,8 @@ struct WatchedQuotaKey {
 }
 
 impl QuotaSync {
-    /// Starts a shard's quota reports. Clears the flags that a previous instance has set, so that the next requests mark their keys again.
+    /// Creates the state of a shard's quota usage reports. Clears the report flags that a previous instance has left on the shard's
+    /// buckets, so that the next request for each key queues it for reporting again.
     pub(super) fn new(limiter: &Limiter, shard: usize, own_name: &str, now: Instant) -> Self {
         limiter.quotas.table.for_each_cell(shard, |cell| cell.clear_flags(WATCHED | REPORT_DUE));
         let keys = BTreeMap::new();
@@ -485,7 +486,8 @@ fn confirm(limiter: &Limiter, limit_key: LimitKey, used: u64) {
     }
 }
 
-/// How long to wait before the next check of a key with `left` tokens, by how fast it was used since the last check.
+/// Returns how long to wait before the usage of a quota key with `left` tokens remaining is checked again. The wait is shorter the faster
+/// the quota was used since the last check.
 fn next_interval(left: u64, used: u64, last_total: Option<(Instant, u64)>, now: Instant) -> Duration {
     let Some((at, before)) = last_total else { return if left > 0 { FIRST_INTERVAL } else { INTERVAL_MAX } };
     let grows = used.saturating_sub(before) as f64 / now.saturating_duration_since(at).as_secs_f64().max(0.001);

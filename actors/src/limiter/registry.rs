@@ -16,7 +16,8 @@ use std::{
     },
 };
 
-/// Rules of removed limits that are kept. Beyond this number the oldest are dropped.
+/// The most rate limits whose rate and burst stay registered after they were removed from the configuration. Beyond that, the oldest are
+/// dropped.
 const RULES_MAX: usize = 1_024;
 
 #[derive(Default)]
@@ -26,14 +27,14 @@ pub(super) struct LimitRegistry {
     pub(super) quota_states: BTreeMap<LimitName, Arc<LimitState>>,
     /// The newest revision of each limit, by the limit's number.
     pub(super) limits: BTreeMap<u32, RegisteredLimit>,
-    /// Numbers of the limits by the ids that other nodes use.
+    /// Maps each limit's cluster-wide id to its node-local id.
     ids: BTreeMap<u64, u32>,
     last_number: u32,
     /// Seed for the keys of shared limits, once the cluster has agreed on one.
     cluster_seed: Option<[u8; 16]>,
     /// The seed for the keys of quotas, if it differs from the cluster's seed.
     quota_seed: Option<[u8; 16]>,
-    /// By number: limits whose buckets have yet to be converted to a new rule.
+    /// The limits whose token buckets have yet to be converted to a new rate or burst, by node-local id.
     pub(super) changed_rules: BTreeMap<u32, RuleChange>,
     /// The size of `states` at which the entries of limits that are no longer configured are purged.
     purge_len: usize,

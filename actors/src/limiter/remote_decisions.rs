@@ -36,7 +36,7 @@ struct PendingDecisions {
 
 struct PendingDecision {
     owner: Arc<str>,
-    /// When the request stops waiting.
+    /// When the request stops waiting for the other node's rate limit decision.
     until: Instant,
     then: Box<dyn FnOnce(DecisionReply) + Send>,
 }
@@ -68,8 +68,8 @@ impl RemoteDecisions {
         Self(Mutex::new(PendingDecisions { owners, number: 0, waiting: BTreeMap::new(), missed_replies: BTreeMap::new() }))
     }
 
-    /// Finds the member that decides about a key and creates the item to send to it. `then` is called with the reply,
-    /// if one comes.
+    /// Finds the cluster member that decides each request for a key of a strict rate limit and, if that is another node, creates the
+    /// message item to send to it. `then` is called with the reply, if one comes.
     pub fn ask(
         &self,
         view: &ClusterView,

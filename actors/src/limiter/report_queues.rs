@@ -15,8 +15,8 @@ const QUEUE_MAX: usize = 1_024;
 
 pub(super) struct ReportQueues {
     shards: Box<[ShardReportQueue]>,
-    /// One bit for each shard whose reporter watches as many keys as it can, so that requests do not queue further
-    /// ones. All bits are in one word, because every request reads it.
+    /// One bit for each shard that already tracks as many rate limit keys for usage reports as it can, so that requests do not queue
+    /// further ones. All bits are in one word, because every request reads it.
     full: AtomicU64,
 }
 

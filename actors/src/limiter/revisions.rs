@@ -11,8 +11,8 @@ use config::Limit;
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 impl Limiter {
-    /// Creates and adopts the policy of a limit in a new revision. A limit with the same name keeps its buckets and
-    /// counters.
+    /// Creates the policy of a limit in a new configuration, and makes it the current one at once. A limit with the same name keeps its
+    /// token buckets and counters.
     pub fn policy(&self, limit: &Limit) -> Arc<LimitPolicy> {
         let policy = self.prepare_policy(limit);
         self.adopt_policy(limit, &policy);
@@ -62,7 +62,7 @@ impl Limiter {
         }
     }
 
-    /// The limit with this number in its newest revision.
+    /// Returns the newest configuration of the limit with this node-local id.
     pub(super) fn limit_by_number(&self, number: u32) -> Option<RegisteredLimit> {
         self.registry().limits.get(&number).cloned()
     }

@@ -93,8 +93,8 @@ pub struct ShardSync {
 }
 
 impl Limiter {
-    /// Sets the number of nodes that share limits from this cluster view, so that requests are reported at once and not only after the next
-    /// shard has applied it.
+    /// Sets the number of nodes that share limits from this cluster view, so that usage is reported to other nodes at once and not only
+    /// after a shard's actor has applied the view.
     pub fn count_with(&self, view: &ClusterView, now: Instant) {
         let mut owners = KeyOwners::new(Arc::clone(&view.me), Arc::clone(&view.region));
         owners.apply_view(view, now);
@@ -108,7 +108,8 @@ impl Limiter {
 }
 
 impl ShardSync {
-    /// Starts counting a shard with other nodes. `incarnation` must be higher than that of any earlier instance for this node and shard.
+    /// Creates the state with which a rate limiter shard exchanges usage with other nodes. `incarnation` orders its messages, and must be
+    /// higher than that of any earlier instance for this node and shard.
     pub fn new(limiter: &Limiter, shard: usize, owners: KeyOwners, incarnation: u64, now: Instant) -> Self {
         let reporter = UsageReporter::new(limiter, shard);
         let quota_sync = QuotaSync::new(limiter, shard, owners.own_name(), now);
@@ -310,7 +311,8 @@ impl ShardSync {
         }
     }
 
-    /// Returns how many keys this shard reports to their owners, for the actor's inspection.
+    /// Returns for how many rate limit keys this shard sends usage reports to the nodes that own them. It is shown in the actor's internal
+    /// state.
     pub fn watched_keys(&self) -> usize {
         self.reporter.watched_keys()
     }

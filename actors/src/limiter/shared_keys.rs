@@ -22,7 +22,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A limit is low if its tokens arrive further apart than this, in ticks: a fifth of a second.
+/// A rate limit can count as low if it refills one token only after more than this many clock ticks: a fifth of a second.
 const LOW_RATE_INTERVAL: u64 = TickClock::TICKS_PER_SECOND / 5;
 
 /// All nodes together may admit this part of a limit (one half) without reporting it to the key's owner.
@@ -83,7 +83,8 @@ impl Limiter {
         key.limit_key(policy.state().shared().finish().hash)
     }
 
-    /// Lowers a key's bucket to the level that its owner reports for the region. The key may be new to this node.
+    /// Lowers a rate limit key's local token bucket to `level` tokens, which the node that owns the key reports for the region. The key may
+    /// be new to this node.
     pub(super) fn apply_level_hint(&self, limit_key: LimitKey, level: f64, now: Instant) {
         let Some(policy) = self.current_policy(limit_key.limit) else { return };
         let rule = policy.rule();
@@ -153,7 +154,7 @@ impl Limiter {
         })
     }
 
-    /// How many keys are counted together with other nodes.
+    /// Returns statistics on the rate limit keys whose usage is counted together with other nodes, summed over all shards.
     pub fn shared_key_counts(&self) -> SharedKeyCounts {
         let shards = lock(&self.shard_key_counts);
         shards.iter().fold(SharedKeyCounts::default(), |sum, counts| SharedKeyCounts {
@@ -170,7 +171,7 @@ impl Limiter {
     }
 }
 
-/// Whether the limit is so low that the other nodes have to know of every single token.
+/// Whether a rate limit's rate and burst are so low that every admitted token has to be reported to other nodes.
 pub(super) fn is_low_rate(rule: BucketRule, nodes: u64) -> bool {
     rule.interval > LOW_RATE_INTERVAL && rule.burst < 4 * nodes.max(5)
 }

@@ -41,8 +41,8 @@ pub(crate) struct CellTable {
     shards: Box<[TableShard]>,
     /// The most token buckets in one shard of the table.
     shard_max: u32,
-    /// While the shard can grow, a cell is reclaimed only after its bucket has been full for this many ticks. Otherwise
-    /// a key with one request a second would lose and claim a cell each time.
+    /// While the shard can grow, a token bucket is reused for another key only after it has been full for this many clock ticks. Otherwise
+    /// a key with one request a second would lose its bucket and get a new one each time.
     idle: u64,
 }
 
@@ -57,16 +57,16 @@ struct TableShard {
 #[repr(align(64))]
 struct CachePadded<T>(T);
 
-/// The allocation state of a shard's cells. It changes only under the shard's lock.
+/// The allocation state of the token buckets in one shard of the table. It changes only under the shard's lock.
 #[derive(Default)]
 struct ShardState {
-    /// The first free cell as its id plus one; 0 if there is none.
+    /// The head of the free list: the id of the first unassigned token bucket plus one, or 0 if there is none.
     free: u32,
     /// The number of the shard's token bucket cells that have ever been used.
     used: u32,
     /// The number of the shard's token buckets that are assigned to a rate limit key.
     keys: u32,
-    /// The next cell to inspect for reclaiming.
+    /// The id of the next token bucket to check for reuse: the hand of the clock eviction algorithm.
     hand: u32,
     floor: u64,
 }
@@ -78,14 +78,14 @@ pub(crate) enum AssignedCell<'a> {
     Overflow(&'a BucketCell),
 }
 
-/// The result of one step of a sweep.
+/// The result of one step of the sweep that frees the token buckets of idle rate limit keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SweepResult {
     /// The number of token buckets that the sweep for idle keys has visited.
     pub scanned: usize,
-    /// Cells added to the free list.
+    /// The number of idle token buckets that the sweep has freed for reuse.
     pub freed: usize,
-    /// Whether the step reached the end of the shard. The next one starts over.
+    /// Whether this step of the sweep for idle keys reached the shard's last token bucket. The next step starts at the first.
     pub wrapped: bool,
 }
 
@@ -94,9 +94,9 @@ pub struct SweepResult {
 pub struct LimiterMemory {
     /// The number of rate limit keys that have a token bucket of their own.
     pub keys: usize,
-    /// Cells allocated, including free ones.
+    /// The number of token buckets that are allocated, including unassigned ones.
     pub cells: usize,
-    /// All allocated memory: cells, indexes (including superseded ones), directories and overflow cells.
+    /// All allocated memory, in bytes: token buckets, hash indexes (including superseded ones), directories and shared overflow buckets.
     pub bytes: usize,
 }
 
@@ -132,8 +132,8 @@ impl CellTable {
         shard.index.find(key.hash, |id| visit(shard.slab.cell(id)))
     }
 
-    /// Calls `then` with the cell that counts `key`, and assigns one if there is none. The shard stays locked, so the
-    /// cell cannot be reclaimed meanwhile.
+    /// Calls `then` with the token bucket of `key`, and assigns one if there is none. If the table is full, that is a shared overflow
+    /// bucket. The shard stays locked, so the bucket cannot go to another key meanwhile.
     #[cold]
     #[inline(never)]
     pub(crate) fn with_assigned_cell<'a, T>(
@@ -163,7 +163,7 @@ impl CellTable {
         then(AssignedCell::Own(cell))
     }
 
-    /// Frees idle cells of one shard. Each call visits at most 128 cells and goes on where the last one ended.
+    /// Frees the token buckets of idle keys in one shard. Each call visits at most 128 buckets and goes on where the last one ended.
     pub(crate) fn sweep(&self, shard: usize, now: u64) -> SweepResult {
         let shard = &self.shards[shard];
         let mut state = shard.lock();
@@ -184,7 +184,7 @@ impl CellTable {
         swept
     }
 
-    /// Calls `visit` for every cell that a shard has ever used, including vacant ones.
+    /// Calls `visit` for every token bucket that a shard has ever used, including those that are unassigned now.
     pub(crate) fn for_each_cell(&self, shard: usize, mut visit: impl FnMut(&BucketCell)) {
         let shard = &self.shards[shard];
         let used = shard.lock().used;
@@ -227,8 +227,8 @@ impl TableShard {
         (0..used).map(|id| (self.slab.cell(id).hash(), id)).filter(|(hash, _)| *hash != 0)
     }
 
-    /// Finds a cell for a new key: a free one, an idle one near the clock hand, a new one, or, if the shard may not grow, any nearby one
-    /// with a full bucket.
+    /// Finds a token bucket for a new key and returns its id. It tries, in order: a free one, an idle one near the eviction cursor, a newly
+    /// allocated one and, if the shard may not grow, any full one near the cursor.
     fn claim(&self, state: &mut ShardState, cells_max: u32, idle: u64, now: u64) -> Option<u32> {
         if state.free != 0 {
             let id = state.free - 1;

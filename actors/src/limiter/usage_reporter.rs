@@ -122,8 +122,8 @@ impl UsageReporter {
         reports
     }
 
-    /// Applies the owner's grant for a key. A lease that was not binding before starts with `begin` of a token. The
-    /// value is random, so that not all nodes admit their first request at the same time.
+    /// Applies the share of a rate limit (a lease) that the node owning the key has granted. A lease that was not in effect before starts
+    /// with the fraction `begin` of a token. That value is random, so that not all nodes admit their first request at the same time.
     pub(super) fn apply_grant(
         &mut self,
         limiter: &Limiter,
@@ -170,7 +170,8 @@ impl UsageReporter {
         }
     }
 
-    /// Stops reporting the usage of a key that was reset. Its owner would otherwise hold tokens back for the earlier demand.
+    /// Stops reporting the usage of a rate limit key that was reset. The node that owns the key would otherwise keep reserving tokens for
+    /// the demand from before the reset.
     pub(super) fn forget(&mut self, limiter: &Limiter, key: KeyHash) {
         let Some(watch) = self.keys.remove(&key) else { return };
         self.due.remove(&(watch.due, key));
@@ -335,8 +336,8 @@ impl WatchedKey {
         self.last_report.is_some() && now >= self.last_grant.map_or(self.watched_since, |(granted_at, ..)| granted_at) + REPORT_TIMEOUT
     }
 
-    /// Sets the lease of a key whose owner does not answer: the rate of the last lease, or else this node's part of the
-    /// limit. With `partitioned = "local"` there is none, and the node's own bucket alone limits the key.
+    /// Sets this node's share (lease) of a rate limit key whose owning node does not answer: the rate of the last lease, or else the
+    /// fraction `alone` of the limit. With `partitioned = "local"` there is no lease, and the node's own bucket alone limits the key.
     fn limit_without_owner(&self, cell: &BucketCell, limit: &RegisteredLimit, alone: f64, now: u64) {
         if limit.limit.partitioned == PartitionPolicy::Local {
             return cell.set_lease(PackedLease::NONE, 0.0, now);
@@ -354,7 +355,7 @@ impl WatchedKey {
 struct DemandEstimate {
     fast: f32,
     slow: f32,
-    /// Seconds since the last request.
+    /// The seconds since the last request for the rate limit key.
     quiet: f32,
 }
 

@@ -9,10 +9,11 @@ const ROUTES_MAX: usize = 16_384;
 
 /// The seconds over which a route's baseline latency follows higher latencies. It rises slowly, so that a growing queue is seen.
 const RISE: f64 = 60.0;
-/// The seconds over which a route's baseline latency follows lower latencies.
+/// The time constant, in seconds, with which a route's baseline latency moves down towards lower measured latencies.
 const FALL: f64 = 15.0;
 
-/// The limit of a baseline's sample count, so that each request moves the baseline by at least one part in this many.
+/// The cap on the sample count of a route's baseline latency, so that each request has a weight of at least one in this many in the
+/// average.
 const SAMPLES_MAX: f64 = 10_000.0;
 
 /// The cap on the sample count of each route's baseline latency after the whole service has changed speed, so that new samples correct it
@@ -43,7 +44,8 @@ struct RouteBase {
 }
 
 impl Baseline {
-    /// Compares a window with the routes' baseline latencies. `latency` is the configured one. `None` if no known route has a sample.
+    /// Compares a measurement window with the routes' baseline latencies. `latency` is the configured latency, in seconds, up to which the
+    /// service never counts as slow. `None` if no route with a baseline has a sample.
     pub(super) fn measure(&self, window: &Window, latency: Option<f64>) -> Option<Measurement> {
         let known: Vec<_> =
             window.routes.iter().filter_map(|(route, (count, sum))| Some((*count, *sum, self.routes.get(route)?.seconds))).collect();
@@ -98,7 +100,8 @@ impl Baseline {
         }
     }
 
-    /// Multiplies all baseline latencies by `factor`, when the whole service has changed speed. Which routes did is learned afterwards.
+    /// Multiplies the baseline latencies of all routes by `factor`, when the whole service has changed speed. Later samples correct each
+    /// route.
     pub(super) fn scale(&mut self, factor: f64) {
         for base in self.routes.values_mut() {
             (base.seconds, base.samples) = ((base.seconds * factor).max(1e-6), base.samples.min(SAMPLES_SCALED));

@@ -36,16 +36,18 @@ const CALM_KNOWN: f64 = 2.0;
 /// The requests without overload that are needed before a service's usual latency counts as known.
 const CALM_SAMPLES: f64 = 100.0;
 
-/// A service that is slow for this many seconds, and for ten times its latency, without being overloaded has become slower.
+/// If a service's latency stays high without overload for this many seconds, and for ten times that latency, the service is assumed to have
+/// become slower.
 const SLOWER_AFTER: f64 = 10.0;
 
-/// The most measurement windows that are kept while a service is slow.
+/// The most measurement windows that are kept while a service's latency is high but it is not yet considered overloaded.
 const SLOW_WINDOWS_MAX: usize = 1_000;
 
-/// Overload is over after this many seconds without a queue or a refusal.
+/// A service's overload counts as ended after at least this many seconds without a queue at the service and without a refused request.
 const OVER_AFTER: f64 = 2.0;
 
-/// With little traffic, overload ends only after the service could answer this many requests, or after `OVER_AFTER_MAX` seconds.
+/// For a service with a low capacity, an overload ends only after it has had no queue for the time that it needs to answer this many
+/// requests. That time is capped at `OVER_AFTER_MAX` seconds.
 const OVER_SAMPLES: f64 = 100.0;
 const OVER_AFTER_MAX: f64 = 10.0;
 
@@ -56,7 +58,8 @@ const WARY_FOR: f64 = 60.0;
 /// comes from different requests and not from a queue.
 const BUSY_MIN: f64 = 0.3;
 
-/// When shedding is not enforced, an overloaded service is assumed to have merely become slower after this many seconds: nothing shows it.
+/// When load shedding is not enforced, a service that has been overloaded for this many seconds is assumed to have merely become slower.
+/// Without shedding, the measurements cannot tell the two apart.
 const UNENFORCED_MAX: f64 = 300.0;
 
 /// How long load shedding refuses the same cohorts (groups of callers) first.
@@ -88,7 +91,7 @@ pub(super) struct Controller {
     started: f64,
     /// The measurements since the service became slow. They are collected while it is not yet considered overloaded.
     slow: Vec<Measurement>,
-    /// The latency samples of the windows in `slow`.
+    /// The latency samples, by route, of all measurement windows since the service's latency became high.
     slow_samples: Window,
     limiting: Option<Limiting>,
 }
@@ -237,7 +240,8 @@ impl Controller {
         self.standing = self.standing.max(0.0);
     }
 
-    /// Starts limiting if a slow service is overloaded. Returns the slowdown factor if it has merely become slower.
+    /// Evaluates a measurement window with high latency, and starts load shedding if the service is overloaded. If it has merely become
+    /// slower, returns its latency divided by the baseline latency.
     fn judge_slow(&mut self, window: &Window, seen: Measurement, in_flight: f64, has_latency: bool) -> Option<f64> {
         if self.slow.is_empty() {
             self.slow_samples = Window::default();
@@ -330,7 +334,8 @@ fn halves(windows: &[Measurement]) -> (Measurement, Measurement) {
     (sum(first), sum(second))
 }
 
-/// Whether a slow service keeps falling behind, comparing the halves of `slow`. One that is merely slower answers more and more.
+/// Whether the queue of a service with high latency keeps growing, judged by comparing the earlier and later half of the measurements in
+/// `slow`. A service that has merely become slower would show rising throughput instead.
 fn is_falling_behind(slow: &[Measurement]) -> bool {
     let (first, second) = halves(slow);
     first.seconds + second.seconds >= 0.75

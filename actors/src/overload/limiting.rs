@@ -6,10 +6,11 @@
 use super::window::{Measurement, approach};
 use cluster::load::LoadLimit;
 
-/// The seconds within which the number of requests in flight is brought to its limit.
+/// The least time, in seconds, over which load shedding brings a service's number of requests in flight to its target.
 const CORRECTION: f64 = 0.4;
 
-/// With little traffic, corrections are spread over this many requests. Otherwise each request would change which callers are refused.
+/// For a service with a low capacity, a correction of its number of requests in flight is spread over the time for this many requests.
+/// Otherwise each request would change which callers are refused.
 const CORRECTION_SAMPLES: f64 = 20.0;
 
 /// How far the share of abandoned requests may exceed the usual share before the service is assumed to have a queue of them.
@@ -18,13 +19,14 @@ const GIVEN_UP_MAX: f64 = 0.15;
 /// The share of its estimated capacity that a service loses per second while it has a queue of abandoned requests.
 const UNSEEN_QUEUE_LOSS: f64 = 0.1;
 
-/// Capacity is averaged over about this many requests.
+/// An overloaded service's estimated capacity is a moving average over about this many requests.
 const CAPACITY_SAMPLES: f64 = 80.0;
 
 /// The factor by which a service's estimated capacity grows after a window in which it has answered all admitted requests without a queue.
 const GROWTH: f64 = 1.1;
 
-/// While the service is not slow, its capacity is at least this share of what it has answered lately.
+/// While an overloaded service's latency is not above the overload threshold, its estimated capacity stays at least this share of its
+/// highest recent response rate.
 const SHARE_KEPT: f64 = 0.65;
 
 /// The time constant, in seconds, with which a service's highest recent response rate decays.
@@ -33,13 +35,14 @@ const FORGET: f64 = 20.0;
 /// The seconds between two trials that halve the requests in flight to see whether the service gets faster.
 const TRY_INTERVAL: f64 = 30.0;
 
-/// The seconds until the next trial at half the load, if the baseline latency may have been learned during overload.
+/// The seconds until the first test that halves a service's requests in flight to see whether it responds faster, if its baseline latency
+/// may have been learned during overload.
 const TRY_SOON: f64 = 1.5;
 
 /// For this many seconds, nodes that no longer report may still be sending requests to the service from across a partition.
 const UNHEARD_FOR: f64 = 300.0;
 
-/// The number of samples that are collected before the baseline latency is revised.
+/// The number of latency samples that are collected before an overloaded service's baseline latency is revised.
 const EVIDENCE_SAMPLES: f64 = 40.0;
 
 #[derive(Debug)]
@@ -68,7 +71,7 @@ pub(super) struct Limiting {
 }
 
 impl Limiting {
-    /// Starts limiting an overloaded service. `is_base_known` says whether its latency was measured before the overload.
+    /// Starts load shedding for an overloaded service. `is_base_known` says whether its baseline latency was measured before the overload.
     pub(super) fn begin(seen: &Measurement, usual_rate: f64, usual_given_up: f64, is_base_known: bool) -> Self {
         // While requests are given up, the service does more than it answers.
         let capacity = seen.answered().max(if seen.share_given_up() > usual_given_up + GIVEN_UP_MAX { usual_rate } else { 0.0 });
@@ -122,14 +125,15 @@ impl Limiting {
         (self.capacity * self.target * if self.is_trying() { 0.5 } else { 1.0 }).max(1.0)
     }
 
-    /// Requests per second that should be sent to the service, which has `in_flight`.
+    /// Returns the requests per second that may be sent to the overloaded service while it has `in_flight` requests in flight.
     pub(super) fn allowed(&self, in_flight: f64) -> f64 {
         let within = CORRECTION.max(self.target).max(CORRECTION_SAMPLES / self.capacity.max(1.0)).min(CORRECTION.max(4.0 * self.target));
         let allowed = self.capacity + (self.in_flight() - in_flight) / within;
         if self.has_unseen_queue() { allowed.min(self.capacity * (1.0 - (self.given_up - self.usual_given_up))) } else { allowed }
     }
 
-    /// Whether the service works on requests that are not in flight any more, because they were given up.
+    /// Whether so many requests were abandoned that the service is assumed to still have them queued, although they no longer count as in
+    /// flight.
     pub(super) fn has_unseen_queue(&self) -> bool {
         self.given_up > self.usual_given_up + GIVEN_UP_MAX
     }
@@ -176,8 +180,9 @@ impl Limiting {
         self.answered_max = self.answered_max.max(self.capacity.min(answered));
     }
 
-    /// Returns the slowdown factor if the service has become slower, so that refusing more would not help: it answers only what it gets,
-    /// far less than it did, and is still above its target. A service with a queue would answer as much as before until the queue is gone.
+    /// Detects that a service under load shedding has merely become slower, so that refusing more would not help, and returns its latency
+    /// divided by the baseline. Such a service answers all that it gets, far less than it did, and is still above its target latency. A
+    /// service with a queue would answer as much as before until the queue is gone.
     fn find_slower(&mut self, seen: &Measurement) -> Option<f64> {
         let is_level = |seen: &Measurement, by: f64| {
             (seen.ended - seen.started).abs() <= by * seen.ended + 2.0 * seen.in_flight.min(seen.ended).sqrt()
@@ -211,8 +216,8 @@ impl Limiting {
         self.until_try <= 0.0
     }
 
-    /// Evaluates a trial with half the requests in flight. If they are faster than the baseline latency, that included a queue, and the
-    /// factor to correct it is returned.
+    /// Evaluates a test in which the service's requests in flight are halved. If responses are then faster than the baseline latency, the
+    /// baseline included queueing time, and the factor that corrects it is returned.
     fn try_half(&mut self, seen: &Measurement) -> Option<f64> {
         let has_settled = -self.until_try > seen.seconds + 2.0 * CORRECTION.max(seen.target);
         if has_settled {
@@ -228,7 +233,8 @@ impl Limiting {
     }
 }
 
-/// Returns the target latency averaged over all responses. Fast errors and other unsampled requests add nothing to those in flight.
+/// Returns the target latency, scaled by the share of ended requests that gave a latency sample. The others, such as fast errors, are taken
+/// to add nothing to the number of requests in flight.
 fn target(seen: &Measurement) -> f64 {
     seen.target * (seen.samples / seen.ended.max(seen.samples))
 }

@@ -36,7 +36,7 @@ const DECISION_LASTS: Duration = Duration::from_secs(2);
 /// The most nodes whose reports are kept for a service.
 const REPORTERS_MAX: usize = 4_096;
 
-/// The members of a region that this node hears, itself included.
+/// The members of this node's region that it can reach, including itself: their number, and which of them makes the overload decisions.
 pub struct RegionMembers {
     /// The member that makes the region's overload decisions; `None` if this node does.
     pub decider: Option<Arc<str>>,
@@ -55,7 +55,7 @@ pub struct RegionLoad {
     configured: BTreeMap<u64, (Arc<ServiceLoad>, Option<OverloadPolicy>)>,
     /// The overload state of each service that has had a request, here or at another node, by its id. An idle service keeps its state.
     services: BTreeMap<u64, Box<WatchedService>>,
-    /// The ids of the services that each tick evaluates.
+    /// The ids of the services that each periodic overload check evaluates.
     busy: BTreeSet<u64>,
     newly_used: NewlyUsed,
     decider: Option<Arc<str>>,
@@ -94,7 +94,8 @@ impl RegionLoad {
         self.services.remove(&load.id());
     }
 
-    /// Marks a service as busy, so that ticks evaluate it until nothing is left to decide. `None` if it is not configured.
+    /// Includes a service in the periodic overload checks until nothing is left to decide, and returns its state. `None` if it is not
+    /// configured.
     fn wake(&mut self, id: u64) -> Option<&mut WatchedService> {
         let (load, policy) = self.configured.get(&id)?;
         self.busy.insert(id);

@@ -25,7 +25,7 @@ use std::{
 /// the service's current latency.
 const OUTLIER_FACTOR: u32 = 10;
 
-/// Below this many requests a second, the rate of a service without requests is not lowered any further.
+/// A service without requests is marked as unused once its average request rate has decayed below this many requests a second.
 const RATE_MIN: f64 = 1e-3;
 
 /// How many low bits of a route's latency counter hold the sum of its samples in microseconds. The high bits hold their number.
@@ -44,7 +44,8 @@ pub struct ServiceLoad {
     routes: Mutex<BTreeMap<u64, Arc<RouteLoad>>>,
     /// Whether the service is overloaded. While it is not, requests need not load `applied`.
     is_limiting: AtomicBool,
-    /// Whether the service has recent requests. A report that finds none clears it, and ticks then skip the service.
+    /// Whether the service has recent requests. A load report that finds none clears it, and periodic overload checks then skip the
+    /// service.
     is_used: AtomicBool,
     /// The shared set to which the first request after an idle period adds this service's id.
     newly_used: OnceLock<NewlyUsed>,
@@ -364,7 +365,8 @@ impl RouteLoad {
         }
     }
 
-    /// Whether a request's latency counts as a sample. Errors faster than the usual response and long polls say nothing about a queue.
+    /// Whether a request's latency counts as a sample for overload detection. Long polls, and errors that are faster than the route's
+    /// baseline latency, say nothing about a queue at the service.
     #[inline]
     fn is_sample(&self, latency: Duration, is_error: bool) -> bool {
         let micros = latency.as_micros() as u64;

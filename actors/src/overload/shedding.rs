@@ -60,7 +60,7 @@ impl Arrivals {
         self.classes[0]
     }
 
-    /// The rate of critical requests: now, and over a longer time.
+    /// Returns the requests per second in the highest importance class (critical), as a short-term and a longer-term average.
     pub(super) fn critical(&self) -> (f64, f64) {
         (self.classes[CLASSES - 1], self.cohorts.iter().skip((CLASSES - 1) * COHORTS).sum())
     }
@@ -102,7 +102,8 @@ fn divide_class(rates: &[f64], share: f64, first: usize) -> [f64; COHORTS] {
     passing
 }
 
-/// The rate to which the highest of these ascending rates have to be cut, so that all of them add up to `allowed`.
+/// Returns the cap to apply to each of these request rates, given in ascending order, so that they add up to `allowed`. It is infinite if
+/// they need no cap.
 fn level(ascending: &[f64], mut allowed: f64) -> f64 {
     for (at, rate) in ascending.iter().enumerate() {
         let even = allowed / (ascending.len() - at) as f64;

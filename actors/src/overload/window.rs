@@ -50,12 +50,13 @@ impl Window {
     }
 }
 
-/// Returns the factor that converts a report's counts to rates per second.
+/// Returns the factor that converts the request counts in a node's load report to rates per second.
 pub(super) fn per_second(report: &LoadReport) -> f64 {
     1e6 / f64::from(report.span.max(10_000))
 }
 
-/// A complete window compared with the baseline latency of its requests. All latencies are means, in seconds.
+/// A service's request counts and latency in one complete measurement window, with the baseline latency of the same requests. All latencies
+/// are means, in seconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Measurement {
     pub(super) seconds: f64,
@@ -88,7 +89,7 @@ impl Measurement {
         approach(&mut self.target, later.target, weight);
     }
 
-    /// Samples per second that the service has answered.
+    /// Returns the requests per second that gave a latency sample and were not abandoned.
     pub(super) fn throughput(&self) -> f64 {
         (self.samples - self.given_up).max(0.0) / self.seconds
     }
@@ -102,7 +103,7 @@ impl Measurement {
         self.given_up / self.ended.max(1.0)
     }
 
-    /// Whether more requests have begun than ended, beyond chance.
+    /// Whether more requests to the service have begun than ended in the window, by more than random variation explains.
     pub(super) fn is_growing(&self) -> bool {
         self.started > 1.1 * self.ended + 2.0 * self.in_flight.sqrt()
     }

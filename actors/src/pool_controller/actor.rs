@@ -47,7 +47,7 @@ pub fn child(service: &SupervisorHandle, endpoint: &str, connections: Arc<dyn Co
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PoolCommand {
-    /// The connections have changed in a way that should not wait for the next observation.
+    /// The pool's connections have changed in a way that should not wait for its next periodic check.
     ConnectionsChanged,
     /// A connection was opened in advance, or could not be.
     Opened(bool),

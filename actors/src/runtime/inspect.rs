@@ -142,9 +142,10 @@ struct SlotRecord {
     /// Why the actor is about to be killed.
     kill_reason: Option<&'static str>,
     history: ActorHistory,
-    /// Whether the actor is about to start after resting. Drills and inspections then wait for it.
+    /// Whether the actor is about to start again after it was stopped for being idle. Injected faults (drills) and requests for its
+    /// internal state then wait for it.
     is_waking: bool,
-    /// Whether the actor stops only to rest, so that the tree need not keep its history.
+    /// Whether the actor stops only because it is idle, so that the supervision tree need not keep its history.
     is_going_to_rest: bool,
 }
 
@@ -206,7 +207,7 @@ impl ActorSlot {
         }
     }
 
-    /// The remembered incarnations, oldest first.
+    /// Returns the actor's runs (incarnations) that its history still holds, oldest first.
     pub fn incarnations(&self) -> Vec<ActorIncarnation> {
         self.record().history.incarnations().cloned().collect()
     }
@@ -270,7 +271,7 @@ impl ActorSlot {
         self.record().kill_reason.get_or_insert(reason);
     }
 
-    /// Marks a running incarnation as killed. Returns how the last one ended.
+    /// Records the actor's current run as killed, if it has not ended. Returns how the actor's last run ended.
     pub(crate) fn force_end(&self, now: Instant) -> Option<ExitReason> {
         let incarnation = self.record().current_incarnation();
         if let Some(incarnation) = incarnation {
@@ -289,7 +290,7 @@ impl ActorSlot {
 
 /// The methods by which an actor records its own start, activity and end.
 impl ActorSlot {
-    /// Begins an incarnation. Returns its number and how the previous one ended.
+    /// Records the start of a new run (incarnation) of the actor. Returns the run's number and how the previous run ended.
     pub(crate) fn begin_incarnation(&self, now: Instant) -> Result<(u64, Option<ExitReason>), SlotOccupied> {
         let mut record = self.record();
         if record.current_incarnation().is_some() {
@@ -381,7 +382,7 @@ impl ActorSlot {
 
 /// The methods that request an actor's internal state and wait for the response.
 impl ActorSlot {
-    /// Requests the internal state. Returns the number of responses so far.
+    /// Asks the actor to report its internal state. Returns how often it has done so before, by which the new response can be recognised.
     fn request_inspection(&self) -> u64 {
         let responses = {
             let mut inspection = self.inspection();

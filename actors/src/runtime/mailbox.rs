@@ -61,7 +61,7 @@ pub enum SendOutcome {
     Queued,
     /// The oldest message was dropped to make room.
     Dropped,
-    /// The message has replaced an older state.
+    /// The message has replaced the one that was waiting in a queue that keeps only the latest message.
     Replaced,
 }
 

@@ -44,7 +44,7 @@ pub enum SupervisorEffect {
     /// Ask the child to stop.
     Stop(ActorPath),
     Kill(ActorPath),
-    /// The child has ended and is not restarted, or is replaced by another one with the same id.
+    /// Drop what is stored about this child: it has ended and is not restarted, or is replaced by another one with the same id.
     Forget(ActorPath),
     StateChanged {
         id: ActorPath,
@@ -70,7 +70,7 @@ pub enum SupervisorOutcome {
 pub enum ChildRemoval {
     /// The child was not running and is already removed.
     Done,
-    /// [`SupervisorEffect::Forget`] follows when the child has ended.
+    /// The child has not ended yet. [`SupervisorEffect::Forget`] follows when it has.
     Stopping,
     Unknown,
 }
@@ -260,7 +260,8 @@ impl Supervisor {
         }
     }
 
-    /// Starts or stops the next child. At most one child at a time starts or stops in order.
+    /// Starts or stops the child that is next in order. Children start one at a time, and those that have to stop in order do so one at a
+    /// time.
     fn start_or_stop_next(&mut self, now: Instant) {
         match &self.phase {
             SupervisorPhase::Working => {}
@@ -391,7 +392,8 @@ impl Supervisor {
         self.effects.push(SupervisorEffect::Kill(self.children[at].spec.id.clone()));
     }
 
-    /// Removes a child that has ended for good, and adds its replacement.
+    /// Removes the child at index `at`, which has ended for good, and adds the child with the same id that was waiting to replace it, if
+    /// any.
     fn ended(&mut self, at: usize) {
         let child = self.children.remove(at);
         self.effects.push(SupervisorEffect::Forget(child.spec.id));

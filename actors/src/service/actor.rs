@@ -32,11 +32,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often the actor checks what requests have changed. If a level fails in between, picks avoid it themselves.
+/// How often a service's actor checks for ejections that requests have caused, and updates the traffic shares of the failover levels. If a
+/// level fails in between, the balancer avoids it by itself.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// After so long without a request, and with all endpoints in rotation, the actor checks only at [`RESTING_INTERVAL`]. The node sends it
-/// [`ServiceCommand::EndpointsChanged`] when requests come again.
+/// After this long without a request, and with all endpoints in rotation, a service's actor checks its endpoints only once per
+/// [`RESTING_INTERVAL`]. The node sends it [`ServiceCommand::EndpointsChanged`] when requests come again.
 pub const REST_AFTER: Duration = Duration::from_secs(5);
 const RESTING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -129,7 +130,7 @@ struct ServiceActor {
     awaited_pods: BTreeSet<KubernetesService>,
     /// Whether a task is publishing a new list of endpoints. Only one runs at a time, so that an older list never arrives last.
     is_publishing: bool,
-    /// The endpoints of the last publication.
+    /// The list of endpoints that this actor last handed to the node for use by requests.
     last_published: Option<Arc<[LocatedEndpoint]>>,
     /// The probe state of each endpoint; empty if the service has no health probes.
     healths: BTreeMap<Arc<str>, EndpointHealth>,
@@ -253,7 +254,8 @@ impl ServiceActor {
         self.publish(context);
     }
 
-    /// Publishes the endpoints if they differ from those in use. If that has no effect, the next check repeats it.
+    /// Hands the discovered endpoints to the node for use by requests, if they differ from those in use. If that has no effect, the next
+    /// periodic check repeats it.
     fn publish(&mut self, context: &mut ActorContext<'_, ServiceCommand>) {
         let endpoints = self.resolver.endpoints();
         if self.is_publishing || *endpoints == self.endpoint_set.located {
@@ -373,7 +375,7 @@ impl ServiceActor {
         self.last_check >= self.busy_at + REST_AFTER
     }
 
-    /// Counts new ejections, whatever caused them, and updates the shares of the levels.
+    /// Counts new ejections of endpoints, whatever caused them, and updates the traffic shares of the failover levels.
     fn check(&mut self, now: Instant) {
         let verdicts = self.state.report(now);
         let is_out = |report: &EndpointReport| matches!(report.verdict, EndpointVerdict::Ejected | EndpointVerdict::Open);

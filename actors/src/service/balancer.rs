@@ -55,7 +55,7 @@ pub struct BalancerTarget {
     pub load: Arc<EndpointState>,
 }
 
-/// The order in which traffic moves on to other endpoints; the smallest rank comes first.
+/// An endpoint's place in the failover order. Endpoints with the smallest rank get traffic first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct EndpointRank {
     pub priority: u16,
@@ -84,9 +84,9 @@ impl TriedEndpoints {
 /// Picks among the endpoints of one revision of a service.
 #[derive(Debug)]
 pub struct Balancer {
-    /// The endpoints grouped by rank, nearest level first. No level is empty.
+    /// The failover levels: the endpoints grouped by priority and distance, the preferred level first. No level is empty.
     levels: Box<[EndpointLevel]>,
-    /// The share of traffic that each level gets, as a packed [`LevelShares`].
+    /// The share of traffic that each failover level gets, as a packed [`LevelShares`].
     shares: AtomicU64,
     ramp: SlowStartRamp,
     /// Whether a request key that equals an endpoint's id selects that endpoint.
@@ -94,8 +94,8 @@ pub struct Balancer {
 }
 
 impl Balancer {
-    /// Starts with shares that follow from the current state of the endpoints. Later ones are set by
-    /// [`Balancer::set_shares`].
+    /// Creates a balancer whose failover levels get traffic shares that follow from the current state of the endpoints. Later shares are
+    /// set by [`Balancer::set_shares`].
     pub fn new(balance: &BalancePolicy, spread: &SpreadPolicy, targets: Vec<BalancerTarget>, now: Instant) -> Self {
         let all_zero = targets.iter().all(|target| target.weight == 0);
         let mut ranks: Vec<EndpointRank> = Vec::new();
@@ -188,17 +188,17 @@ impl Balancer {
         self.shares.store(shares.0, Relaxed);
     }
 
-    /// The capacity of each level from the current state of its endpoints, nearest first.
+    /// Returns the total, non-draining and healthy endpoint weight of each failover level, the preferred level first.
     pub fn capacities(&self, now: Instant) -> Vec<LevelCapacity> {
         self.levels.iter().map(|level| level.capacity(now)).collect()
     }
 
-    /// The level of an endpoint, counted from the nearest; `None` if it has no weight. Used by `explain`.
+    /// Returns the index of an endpoint's failover level, 0 for the preferred one; `None` if the endpoint has no weight. Used by `explain`.
     pub fn level_of(&self, endpoint: usize) -> Option<usize> {
         self.levels.iter().position(|level| level.candidate(endpoint).is_some())
     }
 
-    /// The part of its weight that an endpoint has at `now`: below 1 during its slow start, 0 if it has no weight.
+    /// Returns the fraction of its configured weight that an endpoint has at `now`: below 1 during its slow start, 0 if it has no weight.
     pub fn slow_start_factor(&self, endpoint: usize, now: Instant) -> f64 {
         let candidate = self.levels.iter().find_map(|level| level.candidate(endpoint));
         candidate.map_or(0.0, |candidate| self.ramp.factor(&candidate.load, now))
@@ -209,8 +209,8 @@ impl Balancer {
         self.levels.iter().find_map(|level| level.candidate(endpoint)).is_some_and(|candidate| candidate.is_draining())
     }
 
-    /// Takes over state from the previous revision: endpoints drained by an operator stay drained, levels keep their
-    /// shares if all ranks are the same, and new endpoints start slowly. If all endpoints are new, none does.
+    /// Takes over state from the balancer of the previous configuration: endpoints drained by an operator stay drained, failover levels
+    /// keep their traffic shares if their ranks are unchanged, and new endpoints get a slow start, unless all endpoints are new.
     pub fn inherit_from(&self, before: &Self, now: Instant) {
         let candidates = |balancer: &'_ Self| -> Vec<(u64, bool)> {
             balancer

@@ -27,7 +27,7 @@ use std::{
 /// Without an outlier policy, earlier ejections are forgotten after this time.
 const FORGET: Duration = Duration::from_secs(10);
 
-/// The breaker of one service.
+/// The circuit breaker of one service: the limits on requests in flight and on ejections that all its endpoints share.
 #[derive(Debug)]
 pub struct Breaker {
     rules: ArcSwap<BreakerRules>,
@@ -92,7 +92,7 @@ pub(super) enum EjectionBound {
     None,
 }
 
-/// Permission to be one of a bounded number of requests. Dropping it releases the place.
+/// Counts one request against a circuit breaker's limit on requests in flight or waiting for a connection, until it is dropped.
 #[derive(Debug)]
 #[must_use]
 pub struct Permit(Option<(Arc<Breaker>, PermitKind)>);
@@ -168,9 +168,9 @@ impl Breaker {
         self.counts.waiting_max.store(breaker.max_waiting, Relaxed);
     }
 
-    /// Sets the number of endpoints. Failed requests alone may take out no more than `max_ejection_percent` of them,
-    /// must leave `min_healthy`, and must leave the share `panic`. Below that share the balancer ignores verdicts, and
-    /// one more ejection would bring all endpoints back.
+    /// Calculates from the number of endpoints how many may be ejected. Failed requests alone may eject no more than `max_ejection_percent`
+    /// of them, must leave `min_healthy`, and must leave the share `panic`. Below that share the balancer ignores health, so one more
+    /// ejection would bring all endpoints back.
     pub fn set_endpoints(&self, endpoints: usize, panic: Ratio) {
         let rules = self.rules.load();
         let out_max = rules.outlier.as_ref().map_or(0, |policy| {
@@ -203,12 +203,12 @@ impl Breaker {
         Some(Permit(Some((Arc::clone(self), kind))))
     }
 
-    /// Endpoints that are out for any reason, without draining ones.
+    /// Returns how many endpoints are out of rotation for any reason, not counting draining ones.
     pub fn endpoints_out(&self) -> u32 {
         self.counts.out.load(Relaxed)
     }
 
-    /// How many endpoints may be taken out because of failed requests.
+    /// Returns how many endpoints may be taken out of rotation because of failed requests.
     pub fn endpoints_out_max(&self) -> u32 {
         self.counts.out_max.load(Relaxed)
     }
@@ -244,7 +244,7 @@ impl Breaker {
         self.rules.load().breaker.half_open
     }
 
-    /// After this many milliseconds without another ejection, earlier ones are forgotten.
+    /// Returns the milliseconds that an endpoint has to stay in rotation for each of its earlier ejections to be forgotten.
     pub(super) fn forget_after_millis(&self) -> u32 {
         millis(self.rules.load().outlier.as_ref().map_or(FORGET, |policy| policy.interval))
     }

@@ -49,7 +49,7 @@ pub struct DiscoveredAddress {
     pub fallback_address: Option<SocketAddr>,
     /// The host name for TLS: the queried name, or the target of its SRV record without the trailing dot.
     pub host: Arc<str>,
-    /// 0 unless an SRV record sets another one.
+    /// The address's failover priority: that of its SRV record, or 0 without one.
     pub priority: u16,
     /// The address's balancing weight, at least 1. An SRV record with weight 0 gets next to nothing if others have more.
     pub weight: u32,
@@ -64,19 +64,19 @@ pub enum DiscoveryEffect {
     Changed(DiscoveredAddress),
     /// The address gets no new requests. Its connections end within the pool's drain time.
     Removed(SocketAddr),
-    /// There are more addresses or targets than are used. Reported once until the number falls.
+    /// The DNS name has more addresses or SRV targets than are used. Reported once until the number falls.
     TooMany {
         found: usize,
         used: usize,
     },
 }
 
-/// What a name is looked up for.
+/// Whether a DNS name is resolved to its own addresses or through its SRV records.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiscoveryMode {
     /// Every address of the name, at this port.
     Addresses { port: u16 },
-    /// The targets in its SRV records.
+    /// The addresses of the targets in the name's SRV records.
     SrvRecords,
 }
 
@@ -88,15 +88,15 @@ pub type KnownRecords = BTreeMap<DnsQuery, Vec<DnsRecord>>;
 pub enum DiscoveryState {
     /// No response yet.
     Unknown,
-    /// All last responses are valid.
+    /// The latest responses to all DNS queries for the name are valid.
     Fresh,
-    /// A query has failed since. The last known addresses are used.
+    /// A DNS query has been failing since `since`, for the reason `why`. The last known addresses are used.
     Stale { since: Instant, why: Arc<str> },
     /// There is no address: none was ever found, or the name has not existed for too long.
     Empty { since: Instant, why: Arc<str> },
 }
 
-/// The addresses of one name.
+/// Tracks the addresses of one DNS name, and decides when to query them again.
 #[derive(Debug)]
 pub struct Discovery {
     name: Arc<str>,
@@ -105,8 +105,8 @@ pub struct Discovery {
     lookups: BTreeMap<DnsQuery, DnsLookup>,
     /// The addresses in use, sorted by priority and address.
     found: Vec<DiscoveredAddress>,
-    /// The records that led to `found`, for SRV lookups. If `outdated` is set, they are still used because no address
-    /// of the new targets is known yet.
+    /// For SRV lookups, the DNS records from which the addresses in `found` were derived. If `outdated` is set, they are still used because
+    /// no address of the new SRV targets is known yet.
     found_by: KnownRecords,
     outdated: bool,
     has_too_many: bool,
@@ -135,8 +135,8 @@ impl Discovery {
         Self::resume(name, mode, policy, &KnownRecords::new(), now)
     }
 
-    /// Starts with the records of a previous instance and queries everything again at once. Addresses from these
-    /// records cause no effects.
+    /// Starts with the DNS records of a previous instance and repeats all queries at once. Addresses from these records are not reported as
+    /// added.
     pub fn resume(name: Arc<str>, mode: DiscoveryMode, policy: DiscoveryPolicy, known: &KnownRecords, now: Instant) -> Self {
         let mut discovery = Self {
             name,
@@ -173,7 +173,7 @@ impl Discovery {
         self.lookups.values().map(|lookup| lookup.deadline(&self.policy)).chain(self.waits_until).min()
     }
 
-    /// Starts the queries that are due. A query without a response for too long counts as failed.
+    /// Starts the DNS queries that are due. A query without a response for too long counts as failed. `chance` is random bits for jitter.
     pub fn expire(&mut self, now: Instant, chance: u64) {
         for (query, lookup) in &mut self.lookups {
             if lookup.expire(&self.policy, now, chance) {
@@ -246,7 +246,7 @@ impl Discovery {
         }
     }
 
-    /// Whether all addresses in use come from valid responses.
+    /// Whether all addresses in use come from current DNS responses, and none is only kept because a query is failing.
     fn is_complete(&self) -> bool {
         let roots_fresh = match self.mode {
             DiscoveryMode::SrvRecords => self.own_lookup(DnsRecordType::Srv).is_some_and(|lookup| lookup.state() == LookupState::Fresh),
@@ -336,7 +336,8 @@ impl Discovery {
         }
     }
 
-    /// If a host has addresses of one IP version, an empty response for the other is final and not a problem.
+    /// Drops a host's cached A or AAAA records if DNS says that it has none of that type while it has addresses of the other type. Such an
+    /// empty response is final and not a problem.
     fn forget_missing_families(&mut self) {
         let known =
             |lookup: &DnsLookup| matches!(lookup.state(), LookupState::Fresh | LookupState::Failing) && !lookup.records().is_empty();

@@ -37,7 +37,7 @@ pub enum DrainError {
 }
 
 impl ServiceState {
-    /// Carries out an operator's command. The caller should then wake the service's actor.
+    /// Begins or ends draining an endpoint on an operator's command. The caller should then wake the service's actor.
     pub fn drain(&self, endpoint: &str, command: DrainCommand, now: Instant) -> Result<DrainResult, DrainError> {
         let _lock = self.lock_updates();
         let endpoint_set = self.endpoint_set();

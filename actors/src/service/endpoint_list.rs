@@ -95,8 +95,8 @@ impl EndpointList {
         self.update();
     }
 
-    /// Applies the result of a lookup. `chance` spreads the next lookup, so that nodes do not query at the same time.
-    /// Results for names that are no longer needed are ignored.
+    /// Applies the response to a DNS query. `chance` is random bits that jitter the next query, so that nodes do not query at the same
+    /// time. Responses for names that are no longer needed are ignored.
     pub fn observe(&mut self, query: &DnsQuery, response: &DnsResponse, now: Instant, chance: u64) {
         for discovery in self.sources.iter_mut().filter_map(EndpointSource::discovery_mut) {
             discovery.observe(query, response.clone(), now, chance);
@@ -147,7 +147,7 @@ impl EndpointList {
         }
     }
 
-    /// The effects to carry out, in this order.
+    /// Takes the pending actions, such as DNS queries to send, which the caller has to carry out in this order.
     pub fn take_effects(&mut self) -> Vec<EndpointListEffect> {
         std::mem::take(&mut self.effects)
     }
@@ -174,7 +174,7 @@ impl EndpointList {
         all.map(|(query, records)| (query.clone(), records.to_vec())).collect()
     }
 
-    /// Sets up the sources from the configuration.
+    /// Sets up the sources of the service's endpoints from its configuration: fixed addresses, DNS names, SRV lookups and Kubernetes pods.
     fn set_sources(&mut self, service: &ServiceConfig, known: &KnownRecords, now: Instant) {
         let policy = &service.discovery;
         let known_pods: Vec<(KubernetesService, Arc<ServicePods>)> =
@@ -201,7 +201,7 @@ impl EndpointList {
         }
     }
 
-    /// Collects the effects of all names, and reports the list of endpoints if it has changed.
+    /// Collects the DNS queries and warnings of all host names as pending effects, and adds the list of endpoints if it has changed.
     fn update(&mut self) {
         let mut asked = HashSet::new();
         for discovery in self.sources.iter_mut().filter_map(EndpointSource::discovery_mut) {

@@ -50,7 +50,8 @@ const RECHECK: Duration = Duration::from_secs(1);
 /// average is no longer kept separately.
 const SAME_LATENCY: f32 = 1.02;
 
-/// Resolution of `since`, as a power of two in milliseconds: 64 ms. 32 bits then last for eight years.
+/// The unit of `since`, the time of an endpoint's last state change, as a power of two in milliseconds: 64 ms. 32 bits then last for eight
+/// years.
 const SINCE_SHIFT: u32 = 6;
 
 /// The load and rotation state of one endpoint in one service. Every request writes the first of its cache lines;
@@ -189,7 +190,8 @@ impl EndpointState {
         self.enter(0, now).0
     }
 
-    /// Counts a request as in flight. Returns its guard, and how many requests were in flight before.
+    /// Counts a request to the endpoint as in flight. Returns its guard, and how many requests were in flight before. `round` identifies
+    /// the half-open trial that the request belongs to, or is 0.
     fn enter(self: &Arc<Self>, round: u32, now: Instant) -> (InFlightRequest, u32) {
         let before = self.hot.in_flight.fetch_add(1, Relaxed);
         let recheck = self.is_in_doubt(before, now);
@@ -254,20 +256,20 @@ impl EndpointState {
         }
     }
 
-    /// Whether the endpoint is preferred by picks: it is in rotation, or half-open with a free place for a test.
+    /// Whether the balancer prefers the endpoint: it is in rotation, or half-open with room for another trial request.
     pub fn is_eligible(&self, now: Instant) -> bool {
         let state = self.rotation();
         state.is_free() || state.is_eligible(self.stamp(now), self.hot.breaker.half_open_max())
     }
 
-    /// Whether the endpoint counts towards the capacity of its level. Unlike [`EndpointState::is_eligible`], this does
-    /// not change with the requests that test it.
+    /// Whether the endpoint counts towards the capacity of its failover level. Unlike [`EndpointState::is_eligible`], this does not depend
+    /// on how many trial requests a half-open endpoint has admitted.
     pub fn is_serving(&self, now: Instant) -> bool {
         let state = self.rotation();
         state.is_free() || state.is_serving(self.stamp(now))
     }
 
-    /// Publishes the verdict of probes. An endpoint that becomes healthy starts without its earlier failures.
+    /// Stores whether the endpoint passes its health probes. An endpoint that becomes healthy starts without its earlier failures.
     pub fn set_healthy(&self, healthy: bool, now: Instant) {
         self.set_flag(RotationFlag::Unhealthy, !healthy, now);
     }
@@ -289,8 +291,8 @@ impl EndpointState {
         self.hot.since.store(self.since_units(now), Relaxed);
     }
 
-    /// Marks the endpoint as removed from its service. It no longer counts among those that are out, and its requests
-    /// in flight continue.
+    /// Marks the endpoint as removed from its service. It no longer counts against the maximum of endpoints out of rotation, and its
+    /// requests in flight continue.
     pub fn retire(&self) {
         self.change(EjectionBound::None, |state| state.flagged(RotationFlag::Retired, true));
     }
@@ -338,13 +340,13 @@ impl EndpointState {
         self.cold.refusals.exceeds(&other.cold.refusals) && !other.is_failing()
     }
 
-    /// Whether the endpoint is half-open and has a free place for a test.
+    /// Whether the endpoint is half-open and has room for another trial request.
     fn is_half_open(&self, now: Instant) -> bool {
         let (state, stamp) = (self.rotation(), self.stamp(now));
         matches!(state.phase(stamp), RotationPhase::HalfOpen(_)) && state.is_eligible(stamp, self.hot.breaker.half_open_max())
     }
 
-    /// Whether the last request failed and none has followed for `RECHECK`.
+    /// Whether the endpoint's last request failed at least `RECHECK` ago and none is in flight, so that the next request tests it again.
     fn is_in_doubt(&self, in_flight: u32, now: Instant) -> bool {
         if self.hot.run.load(Relaxed) == 0 || in_flight > 0 {
             return false;
@@ -353,7 +355,7 @@ impl EndpointState {
         u128::from(self.stamp(now).wrapping_sub(last)) >= RECHECK.as_millis()
     }
 
-    /// Marks the endpoint as healthy or unhealthy, with the epoch as the time of the change.
+    /// Marks the endpoint as healthy or unhealthy. The change is dated to the instant from which the endpoint's timestamps count.
     #[cfg(test)]
     pub(super) fn set_eligible(&self, eligible: bool) {
         self.set_healthy(eligible, self.cold.epoch);
@@ -377,8 +379,8 @@ impl EndpointState {
         taken
     }
 
-    /// Replaces the rotation state by `next` of it, and reserves or releases a place among the endpoints that may be
-    /// out. Returns `None` if nothing changes or no place is free.
+    /// Atomically replaces the endpoint's rotation state by the result of `next`, and updates the service's count of endpoints out of
+    /// rotation. Returns `None` if nothing changes, or if that count is at the maximum that `bound` applies.
     fn change(&self, bound: EjectionBound, next: impl Fn(RotationState) -> Option<RotationState>) -> Option<RotationState> {
         let breaker = &self.hot.breaker;
         let mut before = self.rotation();
@@ -405,7 +407,7 @@ impl EndpointState {
         }
     }
 
-    /// Drops earlier failures, which no longer describe the endpoint.
+    /// Resets the endpoint's consecutive failure counts, and restarts its latency average at `nanos` nanoseconds.
     fn forget_failures(&self, nanos: f32, now: Instant) {
         self.hot.run.store(0, Relaxed);
         self.restart_latency(nanos, now);
@@ -417,7 +419,8 @@ impl EndpointState {
         self.cold.measured.store(0, Relaxed);
     }
 
-    /// Counts the time that a request took, once failures have set the two averages apart. Of concurrent samples one may be lost.
+    /// Adds a request's real latency to the measured average, which is kept separately while penalties for failures inflate the balancer's
+    /// average. Of concurrent samples one may be lost.
     #[cold]
     fn observe_measured(&self, nanos: f32, now: Instant) -> LatencyAverage {
         let measured = self.measured_average().observe(nanos.max(1.0), self.stamp(now));
@@ -425,7 +428,7 @@ impl EndpointState {
         measured
     }
 
-    /// Counts a sample that is no failure.
+    /// Adds the latency of a request that did not fail to the endpoint's moving averages.
     fn observe_latency(&self, nanos: f32, now: Instant) {
         self.observe(|_| nanos, now);
         if self.cold.measured.load(Relaxed) != 0 && self.average().nanos <= self.observe_measured(nanos, now).nanos * SAME_LATENCY {

@@ -29,7 +29,7 @@ const GRACE: Duration = Duration::from_secs(1);
 /// pass.
 const CALM: Duration = Duration::from_secs(300);
 
-/// The number of probes to pass is doubled at most this often.
+/// The most times that the number of health probes which an endpoint has to pass is doubled because it keeps becoming unhealthy.
 const DOUBLINGS_MAX: u32 = 4;
 
 /// The health of one endpoint.
@@ -39,9 +39,9 @@ pub struct EndpointHealth {
     nodes: u32,
     healthy: bool,
     since: Instant,
-    /// Probes in a row that contradict the verdict.
+    /// The number of consecutive probes that failed while the endpoint is healthy, or that passed while it is unhealthy.
     contradictions: u32,
-    /// How often the endpoint became unhealthy within `CALM` of the time before, and when it last did.
+    /// How many times in a row the endpoint became unhealthy again within `CALM`. `fell_at` is when it last became unhealthy.
     falls: u32,
     fell_at: Option<Instant>,
     state: ProbeState,
@@ -64,7 +64,7 @@ pub struct DueProbe {
     pub timeout: Duration,
 }
 
-/// A change of the verdict.
+/// A change of an endpoint's health, as decided by its health probes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HealthChange {
     BecameHealthy,
@@ -72,7 +72,7 @@ pub enum HealthChange {
 }
 
 impl EndpointHealth {
-    /// Starts with the published verdict, so that a restart of the actor changes nothing.
+    /// Creates an endpoint's probe state. `healthy` is its current health, so that a restart of the service's actor does not change it.
     pub fn new(policy: HealthPolicy, healthy: bool, chance: u64, now: Instant) -> Self {
         let first = now + policy.interval.min(SPREAD).mul_f64(fraction(chance));
         Self {
@@ -124,7 +124,8 @@ impl EndpointHealth {
         Some(until)
     }
 
-    /// Makes the next probe due if it is time. A lost probe says nothing about the endpoint and is sent again.
+    /// Makes the next health probe due if it is time. A probe whose outcome never arrives says nothing about the endpoint and is sent
+    /// again.
     pub fn expire(&mut self, now: Instant) {
         if self.deadline().is_some_and(|until| now >= until) {
             self.number += 1;
@@ -138,8 +139,8 @@ impl EndpointHealth {
         std::mem::take(&mut self.due).then_some(DueProbe { number: self.number, timeout: self.policy.timeout })
     }
 
-    /// Applies the outcome of a probe and returns the change of the verdict, if any. Ignores outcomes of earlier
-    /// probes.
+    /// Applies the outcome of the health probe `number`, and returns the change of the endpoint's health, if any. Ignores outcomes of
+    /// earlier probes.
     pub fn observe(&mut self, number: u64, outcome: Result<(), ProbeError>, chance: u64, now: Instant) -> Option<HealthChange> {
         if number != self.number || !matches!(self.state, ProbeState::Asked { .. }) {
             return None;

@@ -60,7 +60,7 @@ impl OutlierDetector {
         Self { policy: policy.cloned(), breaker, due, members: Vec::new() }
     }
 
-    /// Applies another policy, also to the current interval.
+    /// Applies another outlier detection policy, and starts its interval now. Requests counted so far are judged by the new policy.
     pub fn reconfigure(&mut self, policy: Option<&OutlierPolicy>, now: Instant) {
         self.due = now + policy.map_or(Duration::ZERO, |policy| policy.interval);
         self.policy = policy.cloned();
@@ -81,12 +81,13 @@ impl OutlierDetector {
         self.restore_surplus(now);
     }
 
-    /// When the interval ends; `None` if no policy is set.
+    /// Returns when the current interval of outlier detection ends; `None` if no policy is set.
     pub fn deadline(&self) -> Option<Instant> {
         self.policy.as_ref().map(|_| self.due)
     }
 
-    /// Evaluates the interval if it is over. Returns how many endpoints were ejected. `chance` selects the jitter.
+    /// Ejects outliers if the interval of outlier detection is over, and returns how many. `chance` is random bits that jitter the ejection
+    /// times.
     pub fn expire(&mut self, chance: u64, now: Instant) -> usize {
         if now < self.due {
             return 0;
@@ -105,8 +106,8 @@ impl OutlierDetector {
         outliers.iter().filter(|outlier| eject(outlier)).count()
     }
 
-    /// Counts a probe. The ejection of an endpoint ends once `healthy` probes, times its ejections in a row, have
-    /// passed. Returns whether it has ended.
+    /// Counts a health probe of an ejected endpoint. The ejection ends early once the probes passed in a row reach `healthy` times the
+    /// endpoint's number of consecutive ejections. Returns whether it has ended.
     pub fn record_probe(&mut self, endpoint: &str, passed: bool, healthy: u32, now: Instant) -> bool {
         let ends_ejections = self.policy.as_ref().is_some_and(|policy| policy.successful_active_health_check_uneject_host);
         let Ok(at) = self.members.binary_search_by(|member| (*member.endpoint).cmp(endpoint)) else { return false };

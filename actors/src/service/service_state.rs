@@ -26,7 +26,7 @@ use std::{
     time::Instant,
 };
 
-/// The endpoints of a service in one revision, and the settings by which they are judged.
+/// The endpoints of a service in one revision of the configuration, with the service's settings and its balancer.
 pub struct EndpointSet {
     pub service: Arc<ServiceConfig>,
     pub located: Arc<[LocatedEndpoint]>,
@@ -130,9 +130,9 @@ impl ServiceState {
         Arc::new(state)
     }
 
-    /// Replaces the list of endpoints. Removed endpoints no longer count among those that are out, and an endpoint that
-    /// comes back counts as new. An operator's drain command stays with the endpoint even if its load is replaced. The
-    /// caller should then wake the service's actor.
+    /// Replaces the list of endpoints. Removed endpoints no longer count as out of rotation, and an endpoint that comes back counts as new.
+    /// An operator's drain command stays with the endpoint even if its `EndpointState` is replaced. The caller should then wake the
+    /// service's actor.
     pub fn set_endpoints(&self, endpoint_set: EndpointSet, now: Instant) {
         let _lock = self.lock_updates();
         let before = self.endpoint_set.load_full();
@@ -162,7 +162,8 @@ impl ServiceState {
         self.breaker.set_endpoints(remaining, service.spread.panic_threshold);
     }
 
-    /// Sets whether the service's next actor has to count the ejections that it finds. Returns the previous value.
+    /// Sets whether the service runs without an actor, so that the next one to start has to count the ejections that have happened
+    /// meanwhile. Returns the previous value.
     pub fn set_unwatched(&self, is_unwatched: bool) -> bool {
         self.is_unwatched.swap(is_unwatched, Relaxed)
     }
@@ -175,7 +176,7 @@ impl ServiceState {
         self.endpoint_set.load_full()
     }
 
-    /// The verdicts about all endpoints. Works without the service's actor.
+    /// Returns the status of each endpoint, such as healthy, ejected or draining. Works without the service's actor.
     pub fn report(&self, now: Instant) -> ServiceReport {
         let endpoint_set = self.endpoint_set.load();
         let loads = endpoint_set.endpoints.iter().map(|target| (&target.endpoint, &*target.load));

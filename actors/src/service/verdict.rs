@@ -46,7 +46,7 @@ impl EndpointVerdict {
     }
 }
 
-/// What led to a verdict. Ejections have the names of Envoy's detectors.
+/// Why an endpoint is ejected, unhealthy or draining, or its breaker is open. Ejections have the names of Envoy's outlier detectors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[repr(u8)]
@@ -92,7 +92,7 @@ impl VerdictReason {
         }
     }
 
-    /// Whether failed requests led to the verdict.
+    /// Whether failed requests took the endpoint out of rotation, as opposed to health probes or draining.
     pub fn is_ejection(self) -> bool {
         !matches!(self, Self::Probes | Self::Drain | Self::DrainByHand)
     }
@@ -204,14 +204,14 @@ pub struct ServiceReport {
     pub endpoints: Vec<EndpointReport>,
 }
 
-/// The verdict about one endpoint. Times are given as ages, because a node's monotonic clock has no meaning elsewhere.
+/// The status of one endpoint, as operators see it. Times are given as ages, because a node's monotonic clock has no meaning elsewhere.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct EndpointReport {
     pub endpoint: Arc<str>,
     pub verdict: EndpointVerdict,
     /// Whether any request or probe has finished. Before that, `healthy` is only assumed.
     pub checked: bool,
-    /// How long the verdict has not changed; absent if it never has.
+    /// How long the endpoint has had its current status (`verdict`); absent if that never changed.
     #[serde(rename = "for_ms", serialize_with = "millis", skip_serializing_if = "Option::is_none")]
     pub unchanged_for: Option<Duration>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -239,7 +239,7 @@ pub struct LastError {
 }
 
 impl ServiceReport {
-    /// Reads the published state of a service.
+    /// Builds the status report of a service from the current state of its circuit breaker and its endpoints.
     pub fn read<'a>(breaker: &Breaker, endpoints: impl IntoIterator<Item = (&'a Arc<str>, &'a EndpointState)>, now: Instant) -> Self {
         let mut endpoints: Vec<EndpointReport> =
             endpoints.into_iter().map(|(endpoint, load)| EndpointReport::read(endpoint, load, now)).collect();

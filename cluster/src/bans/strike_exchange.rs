@@ -74,8 +74,9 @@ impl StrikeExchange {
         Some(StrikeBatch { origin: self.id, number: self.number, sent_ms, has_crossed: false, strikes: strikes.into_iter().collect() })
     }
 
-    /// Notes a batch of strikes, and returns how much longer it took than its sender's fastest one; `None` if it is ignored, as a duplicate
-    /// is. A link that hangs delivers the batches of several seconds at once, which must not count as one burst.
+    /// Records the arrival of a batch of strikes (responses that match a ban rule), and returns how much longer it took than its sender's
+    /// fastest batch; `None` if it is ignored, for example as a duplicate. A link that hangs delivers the batches of several seconds at
+    /// once, which must not count as one burst.
     pub(super) fn hear(&mut self, batch: &StrikeBatch, now: Instant) -> Option<Duration> {
         if batch.origin == self.id || self.origins.len() >= ORIGINS_MAX && !self.origins.contains_key(&batch.origin) {
             return None;

@@ -28,7 +28,7 @@ const BEGUN_MAX: usize = 10;
 #[derive(Default, Debug)]
 pub struct BanTable {
     bans: BTreeMap<BanKey, Ban>,
-    /// The keys of all bans, by the number of their last change.
+    /// The keys of all bans, by the sequence number of each ban's last change.
     changed: BTreeMap<u64, BanKey>,
     last_change: u64,
     /// The prefix lengths of banned networks that are wider than one caller, as one bit set each for IPv4 and IPv6.
@@ -67,7 +67,8 @@ impl BanTable {
         self.bans.range(BanKey { subject: subject.clone(), rule: None }..).take_while(move |(key, _)| key.subject == subject)
     }
 
-    /// Whether strikes of this age count for a caller. Those from during a ban, or from before it was lifted, do not.
+    /// Whether strikes (responses that match a ban rule) of this age count towards a new ban of the caller. Those from before its last ban
+    /// ended or was lifted do not.
     pub fn counts_strikes(&self, key: &BanKey, age: Duration, now: Instant) -> bool {
         self.bans.get(key).is_none_or(|ban| ban.until + age <= now)
     }
@@ -93,7 +94,8 @@ impl BanTable {
         self.put(SentBan { key, version: BanVersion { generation, is_ban: true, ends_at_ms }, left_ms, kept_ms, reason }, time.now)
     }
 
-    /// Returns the keys under which a subject is banned, or may be banned on the other side of a partition.
+    /// Returns the keys of all bans that a network or client has here, or may have on the other side of a network partition: one per ban
+    /// rule, and one for an operator's ban.
     pub(super) fn keys_of(&self, subject: &BanSubject, rules: &[Arc<BanRule>]) -> Vec<BanKey> {
         let known = self.of_subject(subject.clone()).map(|(key, _)| key.rule.clone());
         let mut names: Vec<_> = rules.iter().map(|rule| Some(rule.name.clone())).chain([None]).chain(known).collect();
@@ -179,7 +181,7 @@ impl BanTable {
         SavedBans { saved_at_ms: millis_since_1970(time), bans: self.changes(0, usize::MAX, time.now).0 }
     }
 
-    /// Takes over the bans of an earlier run, less the time since then. They are not reported as new.
+    /// Restores the bans that were saved before a restart, shortened by the time that has passed since. They are not reported as new.
     pub fn restore(&mut self, saved: SavedBans, time: BanTime) {
         let passed = millis_since_1970(time).saturating_sub(saved.saved_at_ms);
         for ban in saved.bans.into_iter().filter(|ban| ban.kept_ms > passed) {

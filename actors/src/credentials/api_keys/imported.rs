@@ -19,10 +19,10 @@ use std::{
     time::SystemTime,
 };
 
-/// The `env` of imported keys, which have none in their text.
+/// The `env` of API keys imported from other gateways. Unlike the cluster's own keys, they have no environment name in their text.
 pub const IMPORTED_ENV: &str = "imported";
 
-/// The id and hash that an imported key has under one pepper.
+/// The id and HMAC of an API key imported from another gateway. Both depend on the pepper (cluster secret) that they were made with.
 pub struct ImportedApiKey {
     pub id: ApiKeyId,
     pepper: KeyId,
@@ -45,7 +45,8 @@ impl ImportedApiKey {
 }
 
 impl ApiKeyRegistry {
-    /// Returns the id and hash of the key with this SHA-256 under each pepper, the active one first. Empty while the node has no pepper.
+    /// Returns the id and HMAC that the imported API key with this SHA-256 has under each pepper (cluster secret), the active pepper first.
+    /// Empty while the node has no pepper.
     pub fn imported_key(&self, sha256: &[u8; 32]) -> Vec<ImportedApiKey> {
         self.peppers.load().iter().filter_map(|pepper| ImportedApiKey::new(pepper, sha256)).collect()
     }
@@ -90,7 +91,8 @@ impl ApiKeyRegistry {
         Some(key)
     }
 
-    /// Returns the imported key that matches `shown`, if it was verified before and has not changed since.
+    /// Returns the imported API key whose text is `shown`, if it was verified before and has not changed since. `short` is the text's fast
+    /// hash.
     fn recognise_imported(&self, shown: &[u8], short: u64) -> Option<Arc<ApiKey>> {
         let (shard, tag) = self.shortcuts.get()?.find(shown)?;
         let shard = self.shards().get(shard)?.load();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 pub enum KeyRefusal {
     /// The key is malformed, or is not in the registry. Callers are not told which.
     Unknown,
-    /// The key was revoked. This and the reasons below are given only to callers that have shown the whole correct key.
+    /// The API key was revoked. This reason, `Expired` and `Disabled` are given only to callers that have presented the whole correct key.
     Revoked,
     Expired,
     Disabled,

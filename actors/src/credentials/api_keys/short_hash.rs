@@ -26,7 +26,7 @@ impl ShortHash {
         Self { sum: number("sum"), length: number("length"), last: number("last"), words: array::from_fn(|at| number(&at.to_string())) }
     }
 
-    /// Returns the short hash of a key, or `None` if `text` is shorter than 8 bytes or longer than any key.
+    /// Returns the fast 64-bit keyed hash of an API key's text, or `None` if `text` is shorter than 8 bytes or longer than any key.
     pub(super) fn hash_of(&self, text: &[u8]) -> Option<u64> {
         if text.len() > LENGTH_MAX {
             return None;

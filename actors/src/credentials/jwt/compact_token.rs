@@ -12,7 +12,7 @@ pub const TOKEN_MAX: usize = 16 << 10;
 /// The longest id of a key, in bytes.
 const KEY_ID_MAX: usize = 128;
 
-/// The parts of a token.
+/// A JWT in compact serialisation, split into its parts. Its signature has not been verified yet.
 pub struct CompactToken<'t> {
     pub algorithm: TokenAlgorithm,
     pub key_id: Option<String>,

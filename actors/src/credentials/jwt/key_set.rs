@@ -16,7 +16,7 @@ pub struct KeySet {
     unused: Vec<UnusedKey>,
 }
 
-/// A key of the set that verifies no token.
+/// A key in an issuer's key set (JWKS) that cannot be used to verify JWTs, and the reason.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UnusedKey {
     pub id: Option<String>,
@@ -110,7 +110,7 @@ impl KeySet {
         self.keys.iter().filter(is_named).filter(move |key| key.is_for(algorithm))
     }
 
-    /// Whether a key has this id, or could have it because it has none of its own.
+    /// Whether the set has a key with this key id, or a key without an id, which may be the one that is meant.
     pub fn knows(&self, id: &str) -> bool {
         self.keys.iter().any(|key| key.id.as_deref().is_none_or(|known| known == id))
     }

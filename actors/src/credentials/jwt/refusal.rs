@@ -22,7 +22,7 @@ pub enum TokenRefusal {
     NoAudience(String),
     /// The token is for Microsoft Graph.
     ForGraph,
-    /// The token has expired. This reason and the next two are only found after the signature has been verified.
+    /// The token has expired. This reason, `NotYetValid` and `Revoked` are only found after the signature has been verified.
     Expired {
         seconds_ago: u64,
     },

@@ -22,7 +22,8 @@ impl<V> BoundedMap<V> {
         self.groups.get(self.group(key))?.iter().find(|(other, _)| *other == key).map(|(_, value)| value)
     }
 
-    /// Returns the value of `key`, and inserts the result of `new` if the key is absent. `new` receives the evicted value, if there is one.
+    /// Returns the value of `key`, and inserts the result of `new` if the key is absent. If the key's group of entries is full, the entry
+    /// with the lowest `worth` is evicted and passed to `new`.
     pub(super) fn get_or_insert<W: Ord>(&mut self, key: u64, worth: impl Fn(&V) -> W, new: impl FnOnce(Option<&V>) -> V) -> &mut V {
         if self.groups.is_empty() {
             self.groups.resize_with(self.count, Vec::new);

@@ -14,9 +14,9 @@ pub(super) const ROUND: Duration = Duration::from_secs(5 * 60);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Turns {
     round_ends: Instant,
-    /// The hash of the one caller that may try to log in under a throttled name in this round.
+    /// The hash of the one caller that may try a login name which has had too many failed logins, in the current time slot (round).
     turn: Option<u64>,
-    /// The best entry so far in the draw for the next round's turn.
+    /// The leading entry in the lottery that decides which caller may try the throttled login name in the next round.
     next: Option<Lot>,
 }
 
@@ -51,7 +51,7 @@ impl Turns {
         Err(self.round_ends.saturating_duration_since(now))
     }
 
-    /// Ends the caller's turn, because it has tried a wrong secret.
+    /// Takes away the caller's permission to try the throttled login name in the current time slot, because it has sent a wrong secret.
     pub(super) fn end_turn(&mut self, caller: u64) {
         if self.turn == Some(caller) {
             self.turn = None;

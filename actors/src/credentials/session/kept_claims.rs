@@ -12,7 +12,7 @@ const ALWAYS: [&str; 7] = ["sub", "oid", "tid", "scope", "scp", "_claim_names", 
 /// A list claim of up to this many bytes is stored whole, so that a route that checks for another of its values needs no session refresh.
 const WHOLE_MAX: usize = 256;
 
-/// The bytes that the cookie needs to record one claim lookup in `known`.
+/// The bytes that one entry of `known` takes in the session cookie. An entry is the hash of a claim lookup that the session can answer.
 const NOTE_SIZE: usize = 11;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -20,7 +20,8 @@ pub(super) struct KeptClaims {
     pub(super) claims: Map<String, Value>,
     /// Sorted hashes of the claim lookups that `claims` can answer.
     pub(super) known: Vec<u32>,
-    /// Which source each claim came from. `None` if the issuer was not asked for user info, and in the cookies of 0.3.0.
+    /// Which claims came only from the ID token, and which only from the issuer's user info. `None` if the issuer was not asked for user
+    /// info, and in cookies written by release 0.3.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     origins: Option<ClaimOrigins>,
 }
@@ -53,7 +54,8 @@ impl KeptClaims {
         Self { claims, known: sorted(wanted.iter().map(note)), origins }
     }
 
-    /// Returns the claims updated from one source, keeping those that only the other source had, and whether any were kept.
+    /// Returns the session's claims after a refresh that gave only the ID token or only the user info. Claims that only the other source
+    /// had are kept, and the flag says whether there were any.
     pub(super) fn renewed(&self, part: ClaimPart, wanted: &[ClaimUse<'_>]) -> (Self, bool) {
         let (fresh, of_other_source) = match part {
             ClaimPart::IdToken(claims) => (claims, self.origins.as_ref().map(|it| &it.user_info)),
@@ -69,7 +71,8 @@ impl KeptClaims {
         (Self { claims: new.claims, known, origins: self.origins.clone() }, has_staying)
     }
 
-    /// Returns the hash in `known` which shows that the session has stored enough of a claim to answer the lookup `it`, if there is one.
+    /// Returns the entry of `known` (hashes of the claim lookups that the session can answer) that covers the lookup `it`, either for the
+    /// whole claim or for the value asked for.
     fn note_of(&self, it: ClaimUse<'_>) -> Option<u32> {
         let whole = ClaimUse::whole(it.name);
         [whole, it].into_iter().find(|note| covers(&self.known, std::iter::once(*note))).map(hash)

@@ -46,7 +46,8 @@ pub struct PendingLogin {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CallbackStep {
-    /// Redirect without redeeming the code: another tab has signed in, or the callback is repeated. An issuer would take reuse for theft.
+    /// Redirect back without redeeming the OIDC authorization code: another tab has signed in, or the callback is repeated. An issuer would
+    /// treat a reused code as stolen.
     Return,
     Exchange,
     /// Start the login again, for the given reason. Only a first attempt is restarted.

@@ -29,7 +29,7 @@ impl<'a> SessionSeal<'a> {
         Some(BASE64URL.encode([&head[..], &sealed].concat()))
     }
 
-    /// Decrypts a sealed value. Also returns whether it was sealed with the active pepper.
+    /// Decrypts session or login data. Also returns whether it was encrypted with the active pepper (cluster secret) and not another one.
     pub fn open<T: DeserializeOwned>(&self, text: &[u8]) -> Option<(T, bool)> {
         let mut bytes = BASE64URL.decode(text).ok()?;
         let (head, sealed) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
@@ -44,7 +44,8 @@ impl<'a> SessionSeal<'a> {
         head.and_then(|head| keys.derive(KeyId::from_bytes(*head.first_chunk()?), b"login")).is_some()
     }
 
-    /// Returns a secret of 43 characters that cannot be predicted outside the cluster, even from `chance`.
+    /// Derives a login secret of 43 characters from the random bits in `chance` and a secret of the cluster, so that it cannot be predicted
+    /// outside the cluster even if `chance` is known.
     pub fn secret(&self, chance: [u64; 2]) -> Option<String> {
         let bits = self.keys.derive(self.keys.active_pepper()?, format!("login secret {chance:?}").as_bytes())?;
         Some(BASE64URL.encode(bits))

@@ -23,7 +23,8 @@ use std::{
 const HOUR: Duration = Duration::from_secs(60 * 60);
 const DAY: Duration = HOUR.saturating_mul(24);
 
-/// A new key does not sign before this time, so that services that have stored the old key set fetch the new one first.
+/// A new JWT signing key is published for this long before it signs, so that services that have cached the old key set (JWKS) fetch the new
+/// one first.
 const PUBLISHED_FOR: Duration = HOUR;
 
 /// The age at which a JWT signing key is rotated.
@@ -125,7 +126,8 @@ impl Signer {
     }
 }
 
-/// The newest key that has been published for long enough, or else the oldest one: on a new cluster, all nodes choose the same.
+/// Chooses the key that signs JWTs: the newest one that has been published for `PUBLISHED_FOR`, or else the oldest one, so that all nodes
+/// of a new cluster choose the same.
 pub(crate) fn choose_key(keys: &[Arc<SigningKey>], wall: SystemTime, can_use: impl Fn(&SigningKey) -> bool) -> Option<&Arc<SigningKey>> {
     let usable = || keys.iter().filter(|key| key.age(wall) < VERIFIES_FOR - DAY && can_use(key));
     usable().find(|key| key.age(wall) >= PUBLISHED_FOR).or_else(|| usable().next_back())

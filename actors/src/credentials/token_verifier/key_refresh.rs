@@ -12,7 +12,7 @@ use std::{
 /// The shortest time between two fetches of one issuer's keys.
 pub const FETCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a key that the issuer does not have is not asked for again.
+/// After a fetched key set (JWKS) has lacked a key id, tokens with that id trigger no further fetch for this long.
 const NOT_FOUND: Duration = Duration::from_secs(30);
 
 /// The most key ids that are remembered as missing from an issuer's JWKS. With more, the oldest is forgotten.
@@ -25,7 +25,7 @@ const LIFETIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// The lifetime of a key set whose issuer gives none.
 pub const LIFETIME_DEFAULT: Duration = Duration::from_secs(60 * 60);
 
-/// How long keys verify tokens after their last successful fetch.
+/// How long an issuer's cached keys may still verify JWTs after the last successful fetch of its key set.
 pub const STALE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The shortest wait before a failed JWKS fetch is retried.
@@ -53,7 +53,7 @@ pub struct KeyRefresh {
 pub enum UnknownKey {
     /// The token waits for the next fetch of the issuer's keys.
     Wait,
-    /// The issuer did not have the key a moment ago.
+    /// A recent fetch of the issuer's key set did not contain the token's key id, so the token does not wait for another fetch.
     NotFound,
 }
 

@@ -15,7 +15,7 @@ const SHARDS: usize = 1 << 12;
 /// The most tokens in one shard of the cache of verified tokens. A further one replaces the oldest.
 const SHARD_MAX: usize = 8;
 
-/// A longer token is remembered by its hash, so that it takes no more room.
+/// The longest JWT, in bytes, that the cache of verified tokens stores whole. A longer one is stored as its hash, to bound the memory.
 const TEXT_MAX: usize = 4 << 10;
 
 /// The memory limit of the cache of verified tokens, in estimated bytes. Beyond it, shards are emptied in turn.

@@ -23,7 +23,8 @@ pub(super) struct ReportedKey {
     sample: PlaceSample,
     windows: [WindowCounts; 2],
     window_ends: Instant,
-    /// The last report to the key's owner, without its request counts. The time of that report is `None` if the owner has not got one.
+    /// The last report to the node that owns the concurrency limit key, without its request counts. `reported_at` is when it was sent, or
+    /// `None` if the current owner has not been sent one.
     reported: PlaceReport,
     reported_at: Option<Instant>,
 }
@@ -55,7 +56,8 @@ impl ReportedKey {
         self.owner
     }
 
-    /// Changes the key's owner. This node's share stays in force, and is reported to the new owner.
+    /// Sets the node that owns (coordinates) this concurrency limit key. This node's share of the limit stays in force, and is reported to
+    /// the new owner.
     pub(super) fn set_owner(&mut self, owner: u64) {
         if std::mem::replace(&mut self.owner, owner) != owner {
             (self.grant.number, self.reported_at) = (0, None);
@@ -97,7 +99,8 @@ impl ReportedKey {
         })
     }
 
-    /// Whether the key's report will change without new requests, because its recent demand has yet to expire.
+    /// Whether the usage report for this concurrency limit key will change without new requests, because its recent demand has yet to
+    /// expire.
     pub(super) fn is_changing(&self) -> bool {
         self.windows.iter().any(|window| window.ended > 0 || window.wanted_max > self.sample.held)
     }
@@ -107,7 +110,8 @@ impl ReportedKey {
     }
 }
 
-/// Removes the owner's last grant from the key's counter, because a key that is no longer reported gets no further grants.
+/// Lifts this node's granted share of the concurrency limit from the key's counter, because a key that is no longer reported to its owning
+/// node gets no further grants.
 impl Drop for ReportedKey {
     fn drop(&mut self) {
         self.counter.set_share(UNRESTRICTED);

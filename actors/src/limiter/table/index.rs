@@ -97,7 +97,7 @@ impl CellIndex {
         index
     }
 
-    /// Calls `visit` with each cell whose tag matches `hash` until it returns a value.
+    /// Calls `visit` with the id of each token bucket whose index entry matches the low bits (tag) of `hash`, until it returns a value.
     #[inline]
     pub(super) fn find<T>(&self, hash: u64, visit: impl FnMut(u32) -> Option<T>) -> Option<T> {
         match self.layout.slots {
@@ -213,8 +213,8 @@ impl CellIndex {
     }
 }
 
-/// The word in which the search for a key begins. The uppermost bits of the hash are skipped, because they are the same
-/// for all keys of a shard.
+/// Returns the position of the 64-bit word of the hash index at which probing for `hash` begins. The uppermost bits of the hash are
+/// skipped, because they are the same for all keys of a shard.
 fn home(words: usize, hash: u64) -> usize {
     ((hash << super::SHARD_BITS >> 32) as usize * words) >> 32
 }

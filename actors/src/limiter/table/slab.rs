@@ -31,7 +31,7 @@ impl Slab {
         Self { segments: (0..=last).map(|_| OnceLock::new()).collect() }
     }
 
-    /// Returns the cell with this id. `grow_to` must have been called for `id`.
+    /// Returns the token bucket with this id. `grow_to` must have been called for `id`.
     pub(super) fn cell(&self, id: u32) -> &BucketCell {
         let (segment, offset, _) = locate(id);
         let cells = self.segments[segment].get().expect("an id is handed out after its segment is allocated");

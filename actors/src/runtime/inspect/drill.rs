@@ -66,7 +66,7 @@ impl DrillState {
         self.locked().kill
     }
 
-    /// The stall that is in effect. A kill ends it.
+    /// Returns the stall that an operator has injected into the actor, if it is still in effect. An injected kill ends it.
     pub(super) fn current_stall(&self, now: Instant) -> Option<ActiveStall> {
         let mut ordered = self.locked();
         let is_over = |until: Option<Instant>| until.is_some_and(|until| until <= now);

@@ -20,7 +20,7 @@ pub struct ActorTree {
 #[derive(Default)]
 struct TreeSlots {
     present: BTreeMap<ActorPath, Arc<ActorSlot>>,
-    /// The slots of removed actors, newest last. At most one for each path, and none for a path that is in `present`.
+    /// The status and history of removed actors, newest last. There is at most one entry for each path, and none for a path in `present`.
     removed: VecDeque<Arc<ActorSlot>>,
 }
 

@@ -40,7 +40,7 @@ pub struct ActorEnvironment {
 
 /// An actor as the runner sees it: either a supervisor or an [`ActorLogic`] with its mailbox.
 pub(crate) trait HostedActor: Sized + Send + 'static {
-    /// Does one piece of work.
+    /// Does one unit of the actor's work, such as handling one message.
     fn step(&mut self, now: Instant) -> impl Future<Output = StepResult> + Send;
 
     fn child_ended(&mut self, child: &ActorCell, now: Instant);
@@ -62,7 +62,7 @@ pub(crate) enum StepResult {
     Ended(ExitReason),
 }
 
-/// Creates the hosted actor when an incarnation begins.
+/// A function that creates the actor each time it is started or restarted.
 type HostedActorFactory<O> = Box<dyn Fn(ActorCell, Instant) -> O + Send + Sync>;
 
 pub(crate) struct ActorRunner<O> {
@@ -100,7 +100,7 @@ impl<O: HostedActor> ActorRunner<O> {
         Ok((actor.get_cell(), ended))
     }
 
-    /// Works for a few steps or until there is nothing to do. If the actor ends or panics, the reason is recorded
+    /// Lets the actor do a few steps of work, or fewer if it has nothing left to do. If the actor ends or panics, the reason is recorded
     /// before any other actor learns of it.
     async fn run(
         &self,
@@ -313,7 +313,8 @@ impl<B: ActorLogic> MailboxActor<B> {
         step
     }
 
-    /// Calls the logic with a new context, and applies what it wants.
+    /// Runs `call` on the actor's logic with a new context, starts the tasks that it has spawned, and returns whether it has ended the
+    /// actor.
     fn run(&mut self, activity: &'static str, now: Instant, call: impl FnOnce(&mut B, &mut ActorContext<'_, B::Message>)) -> StepResult {
         self.mailbox.slot().set_busy(activity, now);
         let world = Arc::clone(&self.world);

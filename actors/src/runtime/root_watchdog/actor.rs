@@ -67,7 +67,7 @@ struct WatchdogTask {
     alive: Option<RunningRoot>,
 }
 
-/// Kills the root when it is dropped.
+/// The running root supervisor. Dropping this value kills it.
 struct RunningRoot {
     cell: ActorCell,
     slot: Arc<ActorSlot>,

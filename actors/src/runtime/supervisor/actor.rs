@@ -121,7 +121,7 @@ impl ChildSpawner for SupervisorSpawner {
     }
 }
 
-/// One incarnation of a supervisor.
+/// The state of a supervisor's actor during one run, from its start to its end.
 struct SupervisorActor {
     handle: Arc<SupervisorHandle>,
     environment: ActorEnvironment,

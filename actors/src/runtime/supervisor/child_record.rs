@@ -43,7 +43,7 @@ impl ChildRecord {
         }
     }
 
-    /// Whether the child or its replacement is to stay.
+    /// Whether the supervisor should keep a child with this id: the child was not removed, or another one with the same id replaces it.
     pub(super) fn is_wanted(&self) -> bool {
         !matches!(self.removed, Some(None))
     }

@@ -42,7 +42,7 @@ pub enum AddChildError {
     },
     /// The child's id is not directly below that of the supervisor.
     Misplaced,
-    /// The supervisor stops, or was removed from the tree.
+    /// The supervisor is stopping, or was removed from the supervision tree.
     SupervisorStopping,
 }
 

@@ -34,7 +34,7 @@ pub(super) struct Candidate {
     weight: u32,
     /// The endpoint's weight divided by the mean weight of its level.
     share: f64,
-    /// The endpoint's id after [`mix`].
+    /// The endpoint's id, scrambled by [`mix`] for rendezvous hashing.
     pub(super) hash: u64,
     /// Whether the configuration drains the endpoint. An operator's drain command is stored in `load`.
     drain: bool,
@@ -63,14 +63,14 @@ impl RoundRobinCounter {
     }
 }
 
-/// Which endpoints a pick accepts. Each step accepts more than the one before.
+/// Which endpoints the balancer accepts when it picks one, from the strictest condition to the most lenient.
 #[derive(Clone, Copy)]
 pub(super) enum PickPreference {
     Fresh,
     Usable,
     Untried,
     Staying,
-    /// The first preference that also accepts draining endpoints, if the request has not tried them yet.
+    /// Accepts any endpoint that the request has not tried yet. It is the strictest preference that accepts draining endpoints.
     UntriedLeaving,
     Any,
 }
@@ -79,13 +79,13 @@ impl PickPreference {
     pub(super) const ALL: [Self; 6] = [Self::Fresh, Self::Usable, Self::Untried, Self::Staying, Self::UntriedLeaving, Self::Any];
 }
 
-/// The input of one pick.
+/// What the balancer needs to know in order to pick an endpoint for one request.
 pub(super) struct PickContext<'a> {
     pub(super) ramp: &'a SlowStartRamp,
     pub(super) now: Instant,
     pub(super) key: u64,
     pub(super) tried: TriedEndpoints,
-    /// Whether health is ignored in the current level.
+    /// Whether the failover level that is being searched is in panic mode, in which the health of its endpoints is ignored.
     pub(super) panicking: bool,
 }
 
@@ -117,7 +117,7 @@ impl Candidate {
 }
 
 impl EndpointLevel {
-    /// Creates a level from `targets`: endpoints with their indexes in the service's list. All have a weight above 0.
+    /// Creates a failover level from `targets`: endpoints with their indexes in the service's list. All have a weight above 0.
     pub(super) fn new(balance: &BalancePolicy, rank: EndpointRank, targets: Vec<(usize, BalancerTarget)>) -> Self {
         let weights: Vec<u32> = targets.iter().map(|(_, target)| target.weight).collect();
         let sum: u64 = weights.iter().copied().map(u64::from).sum();
@@ -156,7 +156,7 @@ impl EndpointLevel {
         self.candidates.iter().find(|candidate| candidate.endpoint == endpoint)
     }
 
-    /// The endpoint with this id, and whether it can take the request.
+    /// Returns the index of the endpoint with this id in the service's list, and whether it is usable and not yet tried by the request.
     pub(super) fn by_id(&self, id: u64, context: &PickContext<'_>) -> Option<(usize, bool)> {
         let found = self.candidates.iter().find(|candidate| candidate.hash == mix(id))?;
         Some((found.endpoint, found.meets(PickPreference::Fresh, context)))
@@ -222,7 +222,8 @@ impl EndpointLevel {
         Some(second.map(|at| &self.candidates[at]).filter(is_better).unwrap_or(first))
     }
 
-    /// Draws an endpoint by weight that is `wanted`. After `DRAWS` attempts takes the next one in the list that `fits`.
+    /// Draws endpoints at random by weight until `wanted` accepts one. After `DRAWS` attempts, it takes the next one in the list that
+    /// `fits` accepts.
     fn draw(
         &self,
         random: &mut PickRandom,
@@ -312,8 +313,8 @@ impl EndpointLevel {
     }
 }
 
-/// The endpoint with the highest score comes first in a key's order. Each endpoint comes first for its share of all
-/// keys. If all shares are equal they do not change the order and are left out.
+/// Returns an endpoint's score for the request's key in weighted rendezvous hashing, where the highest score wins. Each endpoint wins for
+/// its share of all keys. If all shares are equal they do not change the order and are left out.
 fn score(candidate: &Candidate, context: &PickContext<'_>, equal_shares: bool) -> f64 {
     let uniform = ((mix(candidate.hash ^ context.key) >> 11) as f64 + 0.5) / (1u64 << 53) as f64;
     if equal_shares { uniform } else { -candidate.effective_share(context) / uniform.ln() }

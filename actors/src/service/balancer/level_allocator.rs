@@ -22,16 +22,16 @@ const SHARE_MIN: f64 = 1e-9;
 pub struct LevelCapacity {
     pub rank: EndpointRank,
     pub total: u64,
-    /// The total weight of the level's endpoints that are not draining.
+    /// The total weight of the failover level's endpoints that are not draining.
     pub staying: u64,
-    /// The total weight of the level's endpoints that are neither draining nor unhealthy.
+    /// The total weight of the failover level's endpoints that are neither draining nor unhealthy.
     pub healthy: u64,
 }
 
 #[derive(Debug)]
 pub struct LevelAllocator {
     policy: SpreadPolicy,
-    /// The share of traffic that each level may get, nearest level first, for at most [`LEVELS_MAX`] levels.
+    /// The share of traffic that each failover level may get, the preferred level first, for at most [`LEVELS_MAX`] levels.
     allowances: Vec<LevelAllowance>,
     shares: LevelShares,
 }
@@ -52,8 +52,8 @@ struct PendingRise {
 }
 
 impl LevelCapacity {
-    /// The share of all traffic that the level can carry. Draining endpoints carry nothing, although they do not count
-    /// as unhealthy.
+    /// Returns the share of all traffic that the failover level can carry: the healthy share of its weight times `spill`, at most 1.
+    /// Draining endpoints carry nothing, although they do not count as unhealthy.
     fn carries(&self, spill: f64) -> f64 {
         if self.total == 0 { 0.0 } else { (self.healthy as f64 / self.total as f64 * spill).min(1.0) }
     }
@@ -89,8 +89,8 @@ impl LevelAllocator {
         levels
     }
 
-    /// Continues from the shares that a previous instance has published. A level that got less than it can carry was
-    /// waiting, and starts to wait again.
+    /// Creates an allocator that continues from the traffic shares that a previous instance has published. A failover level that got less
+    /// than it can carry was waiting for its share to rise, and starts that wait again.
     pub fn resume(policy: SpreadPolicy, capacities: &[LevelCapacity], published: LevelShares, now: Instant) -> Self {
         let mut levels = Self::new(policy, capacities);
         let fresh = levels.shares;
@@ -105,8 +105,8 @@ impl LevelAllocator {
         levels
     }
 
-    /// Applies the current composition of the levels, nearest first. Returns the new shares if they differ. Levels are
-    /// identified by their ranks; a new one does not have to wait.
+    /// Applies the current endpoint weights of the failover levels, the preferred level first. Returns the new traffic shares if they
+    /// differ. Levels are identified by their ranks; a new level gets its share at once, without the wait that a recovered level has.
     pub fn observe(&mut self, capacities: &[LevelCapacity], now: Instant) -> Option<LevelShares> {
         let mut before = std::mem::take(&mut self.allowances);
         for capacity in capacities.iter().take(LEVELS_MAX) {
@@ -119,7 +119,7 @@ impl LevelAllocator {
         self.update_shares()
     }
 
-    /// Applies the policy of a reload.
+    /// Applies the policy of a reloaded configuration. Returns the new traffic shares of the failover levels if they differ.
     pub fn reconfigure(&mut self, policy: SpreadPolicy, now: Instant) -> Option<LevelShares> {
         self.policy = policy;
         self.expire(now)
@@ -186,9 +186,9 @@ impl LevelAllocator {
         }))
     }
 
-    /// Distributes the traffic although the levels cannot carry it all: by healthy weight, of which `carried` can be
-    /// carried; if nothing is healthy, by weight that is not draining; and if everything is draining, all to the
-    /// nearest level.
+    /// Sets the traffic shares in `given` when the failover levels together can carry only the fraction `carried` of the traffic. The
+    /// shares are scaled up to the whole. If nothing is healthy, they follow the weight that is not draining, and if everything is
+    /// draining, the preferred level gets all.
     fn overcommit(&self, given: &mut [f64; LEVELS_MAX], carried: f64) {
         let staying: u64 = self.allowances.iter().map(|allowance| allowance.capacity.staying).sum();
         for (given, allowance) in given.iter_mut().zip(&self.allowances) {

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-/// The most levels of a balancer, one per byte of a word. Enough for three localities in two priorities, and two more.
+/// The most failover levels of a balancer, one per byte of a 64-bit word. Enough for three localities in two priorities, and two more.
 pub const LEVELS_MAX: usize = 8;
 
 const PANIC: u64 = 0x80;
@@ -19,7 +19,7 @@ impl LevelShares {
         Self(levels.take(LEVELS_MAX).enumerate().fold(0, |word, (at, level)| word | byte(level) << (8 * at)))
     }
 
-    /// The percentage of requests for which this level is tried first.
+    /// Returns the percentage of requests for which this failover level is tried first.
     pub fn percent(self, level: usize) -> u8 {
         (self.byte(level) & !PANIC) as u8
     }
@@ -33,7 +33,8 @@ impl LevelShares {
         (0..LEVELS_MAX).any(|level| self.is_panicking(level))
     }
 
-    /// The level that a uniformly distributed random number selects; `LEVELS_MAX` if the shares do not add up.
+    /// Returns the failover level that the uniformly distributed random number `drawn` selects by traffic share; `LEVELS_MAX` if the shares
+    /// do not add up.
     pub(super) fn level(self, drawn: u64) -> usize {
         let mut point = ((u128::from(drawn) * 100) >> 64) as u64;
         for level in 0..LEVELS_MAX {
@@ -51,7 +52,7 @@ impl LevelShares {
     }
 }
 
-/// Prints the percentage of each level, such as `70 30`, with `!` after a level that panics.
+/// Prints each failover level's percentage of the traffic, such as `70 30`, with `!` after a level in panic mode, where health is ignored.
 impl fmt::Debug for LevelShares {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let last = (0..LEVELS_MAX).rev().find(|level| self.byte(*level) != 0).unwrap_or(0);

@@ -5,8 +5,8 @@
 /// accurate to about 0.1 %.
 const TURNS_MAX: u64 = 4_096;
 
-/// One round, in which the index of each weight occurs as often as its weight, divided by the greatest common divisor.
-/// Turn `k` of a weight `w` is at `(k + ½) / w` of the round.
+/// Returns one cycle of weighted round robin, as indexes into `weights`. Each index occurs as often as its weight, divided by the weights'
+/// greatest common divisor. Turn `k` of a weight `w` is at `(k + ½) / w` of the cycle.
 pub(super) fn round_robin_order(weights: &[u32]) -> Box<[u32]> {
     let common = weights.iter().copied().map(u64::from).fold(0, gcd).max(1);
     let sum: u64 = weights.iter().copied().map(u64::from).sum::<u64>() / common;

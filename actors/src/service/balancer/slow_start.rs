@@ -21,7 +21,7 @@ impl SlowStartRamp {
         !self.window.is_zero()
     }
 
-    /// The part of its weight that an endpoint has at `now`.
+    /// Returns the fraction of its configured weight that an endpoint has at `now`, which is below 1 during its slow start.
     pub(super) fn factor(&self, load: &EndpointState, now: Instant) -> f64 {
         load.in_rotation_for(now).map_or(1.0, |elapsed| self.after(elapsed))
     }

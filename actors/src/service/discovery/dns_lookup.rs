@@ -25,21 +25,21 @@ pub(super) struct DnsLookup {
     last_response: Option<Instant>,
     /// Since when, and why, there have been no records in the responses.
     problem: Option<(Instant, Arc<str>)>,
-    /// Responses without records in a row.
+    /// The number of consecutive DNS queries that failed or returned no records.
     problems_in_row: u32,
 }
 
-/// What the last response says about the records.
+/// The outcome of the last DNS query, which decides whether the cached records are still used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LookupState {
     Unheard,
     Fresh,
-    /// The query failed. The records are still used.
+    /// The DNS query failed. The records of an earlier response are still used.
     Failing,
-    /// The name does not exist. The records are used for a while.
+    /// DNS says that the name does not exist. The records of an earlier response are used for the policy's `stale` time.
     Gone,
-    /// The name has no records of this type. The records are used for a while, unless the name has addresses of the
-    /// other type.
+    /// DNS says that the name has no records of the queried type. Earlier records are used for the policy's `stale` time, unless the name
+    /// has addresses of the other IP version.
     Lacking,
 }
 
@@ -68,8 +68,8 @@ impl DnsLookup {
         }
     }
 
-    /// Starts with the records of a previous instance and repeats the query at once. If there were none, a name does
-    /// not wait for this query.
+    /// Starts with the DNS records of a previous instance and repeats the query at once. Even without records the query counts as answered,
+    /// so that the name's other addresses do not wait for it.
     pub(super) fn resume(records: &[DnsRecord], now: Instant) -> Self {
         let state = if records.is_empty() { LookupState::Lacking } else { LookupState::Fresh };
         Self { records: records.to_vec(), state, ..Self::new(now) }
@@ -143,7 +143,7 @@ impl DnsLookup {
         }
     }
 
-    /// Applies changed bounds to the time of the next query.
+    /// Brings the next DNS query forward if a changed policy's `ttl_max` requires that.
     pub(super) fn clamp(&mut self, policy: &DiscoveryPolicy, now: Instant) {
         if let LookupTimer::Ask(due) = self.next {
             self.next = LookupTimer::Ask(due.min(self.last_response.map_or(now, |last_response| last_response + policy.ttl_max)));
@@ -184,7 +184,7 @@ impl DnsLookup {
         }
     }
 
-    /// When the records are dropped.
+    /// Returns when the cached DNS records are dropped because responses say that they no longer exist; `None` if no drop is pending.
     fn drops_records_at(&self, policy: &DiscoveryPolicy) -> Option<Instant> {
         let (since, _) = self.problem.as_ref()?;
         (self.state.is_absent() && !self.records.is_empty()).then(|| *since + policy.stale)

@@ -4,7 +4,7 @@ use super::ADDRESSES_MAX;
 use cluster::dns::{DnsNotFound, DnsRecord, DnsRecordType, DnsResponse};
 use std::sync::Arc;
 
-/// Most records of one response that are used, so that a false response cannot fill the memory.
+/// The most records of one DNS response that are used, so that a forged response cannot fill the memory.
 const RECORDS_MAX: usize = 4 * ADDRESSES_MAX;
 
 /// An SRV record with a target, in the order of preference of RFC 2782.

@@ -19,7 +19,7 @@ pub(super) struct PodSource {
     endpoints: Vec<LocatedEndpoint>,
     /// How many pods there are, also beyond those that are used.
     all: usize,
-    /// Since when and why there are no endpoints.
+    /// Since when, and why, the Kubernetes Service has had no pods that can be endpoints.
     empty: (Instant, Arc<str>),
 }
 

@@ -7,7 +7,8 @@
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct ErrorWindow(pub(super) u64);
 
-/// The window's start in units of 64 ms. It wraps around after twelve days.
+/// The number of bits that hold the start of the circuit breaker's error ratio window, in units of 64 ms. It wraps around after twelve
+/// days.
 const STAMP_BITS: u32 = 24;
 const COUNT_BITS: u32 = 20;
 const COUNT_MAX: u64 = (1 << COUNT_BITS) - 1;

@@ -22,7 +22,7 @@ const FAILURE_MAX: Duration = Duration::from_secs(10);
 pub struct InFlightRequest {
     pub(super) load: Arc<EndpointState>,
     pub(super) started_at: Instant,
-    /// The request was sent to find out whether the endpoint still fails.
+    /// Whether the request was sent to find out if an endpoint whose last request failed still fails.
     pub(super) recheck: bool,
     /// The round of the half-open test that the request belongs to; zero if there is none, or if its outcome has been
     /// counted.

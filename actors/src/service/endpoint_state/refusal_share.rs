@@ -18,7 +18,7 @@ const MARGIN: u32 = ALL / 4;
 pub(super) struct RefusalShare(AtomicU32);
 
 impl RefusalShare {
-    /// Counts a response in the share of refusals. Writes nothing for an endpoint that does not refuse.
+    /// Adds a response to the moving average of the endpoint's share of refusals (4xx). It writes nothing while the share stays zero.
     #[inline]
     pub(super) fn count(&self, is_refusal: bool) {
         let share = self.0.load(Relaxed);

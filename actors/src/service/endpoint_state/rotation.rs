@@ -16,7 +16,7 @@ pub(super) struct RotationState(pub(super) u64);
 /// How an endpoint is out of rotation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum OutOfRotation {
-    /// Other endpoints are preferred.
+    /// The endpoint is ejected: it gets requests only if there is no better endpoint.
     Ejected = 1,
     /// The breaker is open: the endpoint gets no requests, even if there is no other.
     Open = 2,
@@ -107,12 +107,13 @@ impl RotationState {
         if (1..=OUT_MAX).contains(&self.stamp().wrapping_sub(now)) { RotationPhase::Out(out) } else { RotationPhase::HalfOpen(out) }
     }
 
-    /// Whether picks prefer the endpoint.
+    /// Whether the balancer prefers the endpoint: it is in rotation, or half-open with room for another of its `half_open` trial requests.
     pub(super) fn is_eligible(self, now: u32, half_open: u32) -> bool {
         self.is_serving(now) && (self.phase(now) == RotationPhase::In || self.has_room(half_open))
     }
 
-    /// Whether the endpoint counts as usable. A half-open one does, even if all places for tests are taken.
+    /// Whether the endpoint is neither draining, unhealthy nor out of rotation. A half-open one counts, even without room for a trial
+    /// request.
     pub(super) fn is_serving(self, now: u32) -> bool {
         !self.has(RotationFlag::Draining) && !self.has(RotationFlag::Unhealthy) && !matches!(self.phase(now), RotationPhase::Out(_))
     }
@@ -125,7 +126,7 @@ impl RotationState {
         STAMP.of(self.0)
     }
 
-    /// Ejections in a row. One is forgotten for every `forget` milliseconds in rotation.
+    /// Returns the endpoint's number of consecutive ejections. It falls by one for every `forget` milliseconds back in rotation.
     pub(super) fn times(self, now: u32, forget: u32) -> u32 {
         let times = TIMES.of(self.0);
         if OUT.of(self.0) != 0 {
@@ -156,7 +157,7 @@ impl RotationState {
         Self(ADMITTED.put(PASSED.put(word, 0), 0)).with_stamp(now.wrapping_add(length.min(OUT_MAX)))
     }
 
-    /// Sets the state's timestamp, to at least 1: zero means that a request belongs to no test round.
+    /// Sets the state's timestamp, to at least 1. The timestamp also identifies a round of half-open trial requests, where zero means none.
     fn with_stamp(self, stamp: u32) -> Self {
         Self(STAMP.put(self.0, u64::from(stamp.max(1))))
     }
@@ -167,8 +168,8 @@ impl RotationState {
         room.then(|| Self(ADMITTED.put(self.0, u64::from(ADMITTED.of(self.0)) + 1)))
     }
 
-    /// Whether another request may test the endpoint in this round. If all tests have succeeded, a reload has lowered
-    /// `half_open` during the round, and the next success brings the endpoint back.
+    /// Whether a half-open endpoint may admit another trial request, of at most `half_open`. It also may if all admitted ones have
+    /// succeeded: a reload has then lowered `half_open` meanwhile, and the next success brings the endpoint back.
     fn has_room(self, half_open: u32) -> bool {
         let admitted = ADMITTED.of(self.0);
         admitted < half_open || admitted == PASSED.of(self.0)

@@ -20,7 +20,7 @@ impl EndpointState {
         }
     }
 
-    /// The reason for any verdict other than healthy.
+    /// Returns why the endpoint is draining, unhealthy or ejected, or why its breaker has opened; `None` if it is healthy.
     pub fn verdict_reason(&self) -> Option<VerdictReason> {
         let state = self.rotation();
         match () {
@@ -30,7 +30,7 @@ impl EndpointState {
         }
     }
 
-    /// How long the verdict has not changed, to within 64 ms; `None` if it never has.
+    /// Returns how long the endpoint has had its status (healthy, ejected and so on), to within 64 ms; `None` if that never changed.
     pub fn unchanged_for(&self, now: Instant) -> Option<Duration> {
         let (state, stamp) = (self.rotation(), self.stamp(now));
         let since = self.hot.since.load(Relaxed);

@@ -19,7 +19,7 @@ pub enum DnsRecordType {
 /// The result of a query.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DnsResponse {
-    /// `ttl` is the smallest time to live of all records, including aliases.
+    /// The DNS records that were found. `ttl` is the smallest time to live of all records, including aliases.
     Records { records: Vec<DnsRecord>, ttl: Duration },
     /// The resolver knows that there is no such record: NXDOMAIN, or no record of this type.
     NotFound(DnsNotFound),
@@ -38,8 +38,8 @@ pub enum DnsNotFound {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DnsRecord {
     Address(IpAddr),
-    /// RFC 2782: lower priorities come first, and weights divide the load within one. The target is absolute and ends
-    /// in a dot. A target of `.` says that there is no service.
+    /// An SRV record (RFC 2782). Lower priorities come first, and weights divide the load within one priority. The target is an absolute
+    /// name and ends in a dot. A target of `.` says that there is no service.
     Srv {
         priority: u16,
         weight: u16,

@@ -65,15 +65,15 @@ pub trait Membership: Send + Sync + 'static {
     /// Returns a channel that receives the version of this node's view of the cluster's members whenever the view changes.
     fn changed(&self) -> watch::Receiver<u64>;
 
-    /// Replaces what this node publishes. The region and the address stay the first ones.
+    /// Replaces what this node publishes about itself by gossip. Its region and address cannot be changed, and keep their initial values.
     fn publish(&self, info: MemberInfo);
 
     /// Announces that this node leaves, so that other nodes do not miss it. All of them know after two or three
     /// intervals.
     fn leave(&self);
 
-    /// Tells the whole cluster to forget a member or a region that is gone. Returns `false` if the name is unknown, or
-    /// if it is this node or its region. A forgotten member that is alive comes back with a new generation.
+    /// Tells all nodes to remove a dead member or region from their member lists. Returns `false` if the name is unknown, or if it is this
+    /// node or its region. A removed member that is still alive rejoins with a new generation (the number of its run).
     fn forget(&self, scope: &ForgetScope) -> bool;
 }
 
@@ -84,25 +84,25 @@ pub enum RingScope {
     World,
 }
 
-/// The identity of this node.
+/// The identity under which this node takes part in gossip.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GossipIdentity {
     pub cluster: Arc<str>,
     pub node: Arc<str>,
-    /// Higher than that of any previous process with this name.
+    /// The number of this run of the node. It is higher than that of any previous process with the same node name.
     pub generation: u64,
 }
 
-/// The authenticated sender of a message.
+/// The authenticated peer that has sent a gossip message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GossipSender {
     pub node: Arc<str>,
     pub region: Arc<str>,
-    /// The address that it announced when the link was set up.
+    /// The address that the sending peer announced when its link to this node was set up.
     pub address: SocketAddr,
 }
 
-/// The destination of a message.
+/// The destination of a gossip message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum GossipDestination {
     /// The message goes to the member with this address.
@@ -113,8 +113,7 @@ pub enum GossipDestination {
 
 /// Sends gossip to peers.
 pub trait GossipTransport: Send + Sync + 'static {
-    /// Sends the message if that is possible at once. Never waits, and may drop the message: the next one repeats its
-    /// content.
+    /// Sends a gossip message if that is possible at once. Never waits, and may drop the message: the next one repeats its content.
     fn send(&self, to: GossipDestination, ring: RingScope, bytes: Bytes);
 }
 
@@ -125,30 +124,29 @@ pub struct GossipTraffic {
     pub sent_bytes: u64,
     pub received_messages: u64,
     pub received_bytes: u64,
-    /// Replies that were not sent, because this node had sent too much shortly before.
+    /// Gossip replies that were not sent, because this node had used up its bandwidth budget for gossip.
     pub postponed: u64,
-    /// Messages that arrived faster than they could be read.
+    /// Gossip messages that were dropped because they arrived faster than they could be read.
     pub dropped: u64,
-    /// Messages for this region's ring from members of other regions.
+    /// Messages for this region's gossip group that were dropped because they came from members of other regions.
     pub wrong_region: u64,
-    /// Messages for a ring that this node is not in.
+    /// Messages that were dropped because they are for a gossip group (ring) that this node is not in.
     pub not_in_ring: u64,
 }
 
-/// The reason why [`Gossip::run`] returned. It may be called again after any of these.
+/// The reason why [`Gossip::run`] returned. `run` may be called again, whatever the reason is.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GossipEndReason {
-    /// chitchat stopped or panicked. Running again is enough.
+    /// chitchat, the gossip library, stopped or panicked. Calling `Gossip::run` again is enough to recover.
     Stopped(String),
-    /// A message contained later state of this node than it has published. Running again starts a new incarnation,
-    /// about which no forged state exists.
+    /// A peer's gossip contained a later state of this node than the node has published. Calling `Gossip::run` again gives the node a new
+    /// gossip identity (incarnation), about which no forged state exists.
     Forged,
-    /// Another process of this name has a later generation. If it is not alive, the wall clock has been set back, and
-    /// [`Gossip::raise_generation`] with a higher generation solves that. If it is alive, two processes use the same
-    /// name.
+    /// Another process with this node's name has a later generation (run number). If that process is not alive, the wall clock has been set
+    /// back, and [`Gossip::raise_generation`] with a higher generation solves that. If it is alive, two processes use the same name.
     Superseded { generation: u64, alive: bool },
-    /// An operator has forgotten this node up to this generation, although it is alive. It can join again after
-    /// [`Gossip::raise_generation`].
+    /// An operator has removed this node from the cluster although it is alive. The removal covers its runs up to the number `generation`,
+    /// so it can join again after [`Gossip::raise_generation`].
     Forgotten { generation: u64 },
 }
 
@@ -195,7 +193,7 @@ impl Gossip {
         }
     }
 
-    /// Gossips until a problem occurs. The view and the published state are kept for the next run.
+    /// Gossips until a problem occurs. This node's view of the cluster and the state that it publishes are kept for the next call.
     pub async fn run(&self) -> GossipEndReason {
         let mut rings = match OpenRings::open(self).await {
             Ok(rings) => rings,
@@ -232,7 +230,7 @@ impl Gossip {
         }
     }
 
-    /// Takes a message from a peer. Never waits.
+    /// Queues a gossip message from a peer for its gossip group (`ring`), or drops it if that is not possible. Never waits.
     pub fn receive(&self, from: &GossipSender, ring: RingScope, bytes: Bytes) {
         self.traffic.received(bytes.len());
         if ring == RingScope::Region && from.region != self.region {
@@ -267,19 +265,20 @@ impl Gossip {
         self.wake.notify_one();
     }
 
-    /// Tells the cluster to forget a member or region that this node's view lacks, up to `generation`. Otherwise like
-    /// [`Membership::forget`].
+    /// Like [`Membership::forget`], but for a member or region that is not in this node's view of the cluster. The removal covers all runs
+    /// whose generation (run number) is at most `generation`.
     pub fn forget_unseen(&self, scope: &ForgetScope, generation: u64) {
         lock(&self.view_builder).forget_up_to(scope, generation, self.world.now());
         self.wake.notify_one();
     }
 
-    /// Whether an operator has had this generation of a member forgotten, on any node.
+    /// Whether an operator, on any node, has removed this run (`generation`) of a member from the cluster, by its name or with its region.
     pub fn is_forgotten(&self, name: &str, region: &str, generation: u64) -> bool {
         lock(&self.view_builder).is_forgotten(name, region, generation)
     }
 
-    /// Uses this generation, if it is higher, from the next [run](Self::run) on.
+    /// Raises this node's generation, the number that identifies its run in gossip, from the next call of [`run`](Self::run) on. A lower
+    /// value is ignored.
     pub fn raise_generation(&self, generation: u64) {
         self.generation.fetch_max(generation, Relaxed);
     }
@@ -299,7 +298,7 @@ impl Gossip {
         refused
     }
 
-    /// Creates an identifier for a new incarnation of this node in a ring.
+    /// Creates a new identifier (incarnation) for this node, under which it joins a gossip group.
     fn id(&self) -> IncarnationId {
         let turn = self.turn.fetch_add(1, Relaxed) & ((1 << ENTRY_COUNT_BITS) - 1);
         let incarnation = self.generation.load(Relaxed) << ENTRY_COUNT_BITS | turn;
@@ -420,7 +419,7 @@ impl<'a> OpenRings<'a> {
         self.region.channel().is_forged() || self.world.as_ref().is_some_and(|world| world.channel().is_forged())
     }
 
-    /// Waits until one of the rings ends, and returns the reason.
+    /// Waits until the task of one of the joined gossip groups ends, and returns the reason.
     async fn ended(&mut self) -> String {
         let world = async {
             match &mut self.world {

@@ -51,7 +51,7 @@ pub struct JoinGrant {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct AuthorityHash(pub [u8; 32]);
 
-/// The role of a new node.
+/// The role that a join token gives the node that joins the cluster with it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum JoinRole {
     Member,

@@ -34,9 +34,9 @@ pub struct Keyring {
 /// What a secret key in the cluster's keyring is used for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum KeyPurpose {
-    /// Keys the hashes by which limits find their buckets.
+    /// The secret key for hashing limit keys, so that all nodes agree on a key's bucket and callers cannot choose one.
     Hash,
-    /// Mixed into the stored hashes of API keys.
+    /// The pepper: the secret that is mixed into the stored hashes of API keys.
     Pepper,
     /// Signs join tokens.
     Token,
@@ -79,8 +79,8 @@ impl KeyringFingerprint {
         Self(bits)
     }
 
-    /// Proves to the node `to` which secrets the node `from` uses. The value is of no use to a third node, nor in the
-    /// other direction.
+    /// Returns an HMAC that proves to the node `to` which cluster secrets the node `from` uses. The value is of no use to a third node, nor
+    /// in the other direction.
     pub fn proof(&self, from: &str, to: &str) -> u64 {
         let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &self.0));
         // A line break separates the names, because no name contains one.
@@ -161,13 +161,13 @@ impl Keyring {
         Ok(())
     }
 
-    /// The fingerprint of the active keys.
+    /// Returns a hash of the three cluster secrets that this keyring currently uses, one for each purpose.
     pub fn fingerprint(&self) -> KeyringFingerprint {
         fingerprint([KeyPurpose::Hash, KeyPurpose::Pepper, KeyPurpose::Token].map(|purpose| self.active_key(purpose)))
     }
 
-    /// The fingerprints of all nodes whose active keys this keyring holds, active or not: these nodes are at most one
-    /// step of a rotation away. There are at most 27.
+    /// Returns the fingerprint of each combination of this keyring's secrets, one for each purpose, whether active or not. A node with one
+    /// of these fingerprints is at most one step of a key rotation away. There are at most 27.
     pub fn fingerprints(&self) -> impl Iterator<Item = KeyringFingerprint> {
         let all = self.hash.keys.iter().flat_map(|hash| {
             let rest = self.pepper.keys.iter().flat_map(|pepper| self.token.keys.iter().map(move |token| (pepper, token)));

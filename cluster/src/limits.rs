@@ -56,7 +56,7 @@ pub struct RateTerms {
     /// The refill rate, in tokens per second.
     pub rate: f64,
     pub burst: f64,
-    /// What a region may admit while it cannot hear the others.
+    /// What a region may admit under this rate limit while a network partition cuts it off from the other regions.
     pub partitioned: PartitionPolicy,
     /// Whether requests are charged after they were admitted. Such charges arrive in unpredictable bursts that a lease cannot pace. Nodes
     /// are therefore sent the bucket's level after each charge, and a debt is kept until the refill has covered it.
@@ -80,7 +80,8 @@ impl RateTerms {
 /// One key of one limit, as all nodes of the cluster identify it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LimitKey {
-    /// Two parts of a hash of the limit's name and the key's values: `key` finds the key, `check` verifies it.
+    /// This field and `check` are two parts of a hash of the limit's name and the limit key's values. `key` is used to look the limit key
+    /// up, and `check` to verify the match.
     pub key: u64,
     pub check: u32,
     /// A hash of the limit's name.
@@ -103,14 +104,14 @@ impl ItemStamp {
     }
 }
 
-/// The part of a region's share, from 0 to 1, for nodes that see `seen` of the region's `known` members, when the
-/// others were lost `lost` ago.
+/// Returns the fraction, from 0 to 1, of a region's share of a rate limit that a group of its nodes may use. The group reaches `seen` of
+/// the region's `known` members, and the others have been unreachable for the time `lost`.
 ///
-/// A node cannot distinguish dead members from unreachable ones. A group that sees more than half of the region assumes
-/// that the others are dead and takes the whole share. A smaller group takes its own part, and more of it once the
-/// others have been away for so long that they are probably dead. Exactly half takes 0.7, because of two nodes one dies
-/// more often than the connection between them. However a region is split, its parts together take at most one and a
-/// half times its share until then.
+/// A node cannot distinguish dead members from unreachable ones. A group that sees more than half of the region assumes that the others are
+/// dead and takes the whole share. A smaller group takes a part in proportion to its size, and more once the others have been away for so
+/// long that they are probably dead. Exactly half takes 0.7, because in a region of two nodes, a node fails more often than the connection
+/// between them. However a region is split, its groups together take at most one and a half times its share, until they begin to assume
+/// that the others are dead.
 pub fn reachable_share(seen: usize, known: usize, lost: Duration) -> f64 {
     let part = match (2 * seen).cmp(&known) {
         Ordering::Greater => return 1.0,
@@ -123,10 +124,11 @@ pub fn reachable_share(seen: usize, known: usize, lost: Duration) -> f64 {
 /// Work that can wait is done at multiples of this interval. Messages for the same peer then leave together, and
 /// threads wake up less often.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// The interval of deferred work, as in `ROUND_INTERVAL`, for keys that are far from their limits.
+/// Replaces `ROUND_INTERVAL` for limit keys whose usage is far below the limit: their non-urgent work runs at multiples of this interval.
 const CALM_ROUND_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns when deferred work runs: the first multiple of the round interval, counted from `epoch`, that is not earlier than `at`.
+/// Returns when non-urgent work on limits that is due `at` runs: at the next multiple of a fixed interval, counted from `epoch`, so that
+/// such work is batched. `calm` selects the longer interval for keys that are far below their limits.
 pub fn next_round(at: Instant, epoch: Instant, calm: bool) -> Instant {
     let round = if calm { CALM_ROUND_INTERVAL } else { ROUND_INTERVAL };
     let rounds = at.saturating_duration_since(epoch).as_nanos().div_ceil(round.as_nanos());

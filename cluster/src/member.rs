@@ -33,7 +33,8 @@ pub struct MemberInfo {
     pub configuration: Arc<str>,
     /// The member's load in percent of its capacity. Published only within the region.
     pub load: u8,
-    /// How long other nodes remember the member once it is gone. Published only within the region, which decides for all.
+    /// How long other nodes keep the member in their lists after it stops responding. Published only within its region; other regions
+    /// follow what that region reports.
     pub forget_after: Duration,
     /// How many endpoints of each service the member judges usable. Published only within the region; regions exchange a summary.
     pub health: BTreeMap<Arc<str>, ServiceHealth>,
@@ -93,7 +94,7 @@ pub enum MemberSource {
 /// Everything that this node knows about the cluster at one time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterView {
-    /// The version of the view, which increases with each change.
+    /// The version of this view of the cluster, which increases with each change.
     pub version: u64,
     pub me: Arc<str>,
     pub region: Arc<str>,
@@ -109,7 +110,7 @@ pub struct ClusterView {
 /// What is known of a region as a whole.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct RegionView {
-    /// Whether a representative of the region is heard of, directly or through other regions.
+    /// Whether gossip from one of the region's representatives reaches this node, directly or through other regions.
     pub reachable: bool,
     /// The members that represent the region, in order of preference.
     pub representatives: Vec<Arc<str>>,

@@ -50,7 +50,7 @@ impl InsecureAuthenticator {
         Self(Some(PeerIdentity { node: node.into(), region }))
     }
 
-    /// Connects like a node without a certificate, which may only enrol.
+    /// Creates an authenticator that connects like a node without a certificate. Such a node may only request one (enrol).
     pub fn anonymous() -> Self {
         Self(None)
     }

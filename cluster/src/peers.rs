@@ -68,8 +68,8 @@ use std::{
 };
 use tokio::sync::{Semaphore, watch};
 
-/// The maximum number of introduced addresses that are dialed in one round, so that a malicious peer causes no more
-/// attempts than this.
+/// The maximum number of member addresses from peers' handshakes that are added for dialing between two calls of `dial_seeds`, so that a
+/// malicious peer causes no more attempts than this.
 const INTRODUCED_HELD_MAX: usize = 16;
 
 /// What this node tells its peers about itself.
@@ -83,9 +83,9 @@ pub struct LocalPeer {
     pub zone: Arc<str>,
     /// Where peers reach this node.
     pub address: SocketAddr,
-    /// The fingerprint of the secrets in use.
+    /// A hash of the shared cluster secrets that this node currently uses.
     pub keyring_fingerprint: KeyringFingerprint,
-    /// Fingerprints of secrets that this node holds but does not use. Peers may use them during a key rotation.
+    /// The fingerprints of the cluster secrets that this node holds but does not use. Peers may use those secrets during a key rotation.
     pub accepted_fingerprints: Vec<KeyringFingerprint>,
     pub build: Arc<str>,
 }
@@ -146,7 +146,7 @@ pub struct PeerOptions {
     pub linger: Duration,
     /// How long a link that this node has dialed stays open after its peer is removed from the peers to keep links to.
     pub unwanted_link_timeout: Duration,
-    /// How long a connection without a link may stay open.
+    /// How long a peer's connection may stay open without carrying a link, the long-lived stream between two nodes.
     pub unlinked_connection_timeout: Duration,
     pub ask: Duration,
     pub rates: ReceiveRates,
@@ -260,8 +260,8 @@ struct PeersInner {
 struct WantedLinks {
     targets: BTreeMap<Arc<str>, SocketAddr>,
     seeds: BTreeSet<SocketAddr>,
-    /// The addresses of members of this region that a peer of another region has announced. They are dialed like seeds until the second
-    /// next call of `dial_seeds`.
+    /// The addresses of members of this region that a peer of another region has announced. They are dialed like seed addresses. The next
+    /// call of `dial_seeds` moves them to the seeds, and the call after that drops them.
     introduced: BTreeSet<SocketAddr>,
     /// Counts the calls of [`Peers::dial_seeds`]. Each call dials every seed once more.
     round: u64,

@@ -42,7 +42,7 @@ pub struct PurgeLogs {
 struct PurgeLog {
     /// The sequence number of the next cache purge in this log.
     next: u64,
-    /// The most recent purges of the log, up to the number `next`.
+    /// The most recent cache purges in this log, in order. They end just before the sequence number `next`.
     recent: VecDeque<Purge>,
     /// The sequence number before which this log's cache purges have been pushed to peers.
     pushed: u64,
@@ -84,7 +84,8 @@ impl PurgeLogs {
         self.logs.get(&position.log).is_some_and(|log| log.next >= position.next)
     }
 
-    /// Returns the message with this node's position in each log, from which a peer can tell which purges this node lacks.
+    /// Returns a message that says how far this node has got in each node's log of cache purges, so that a peer can tell which purges it
+    /// lacks.
     pub fn positions(&mut self, now: Instant) -> PurgeMessage {
         self.forget(|log| log.forgotten_at <= now);
         PurgeMessage::Positions(self.logs.iter().map(|(id, log)| (*id, log.next)).collect())
@@ -108,8 +109,8 @@ impl PurgeLogs {
         received
     }
 
-    /// Takes the purges that have been added or received since the last call, to push them to peers. Peers get those beyond
-    /// [`MESSAGES_MAX`] when they send their positions.
+    /// Returns messages with the cache purges that were added or received since the last call, to push to peers. Purges that do not fit
+    /// into [`MESSAGES_MAX`] messages reach a peer when it next reports how far it has got in the logs.
     pub fn take_pushed(&mut self, now: Instant) -> PushedPurges {
         let own = self.own;
         let pushed = PushedPurges {
@@ -219,7 +220,8 @@ mod tests {
         numbers.map(|number| Purge::new(number << 1, false)).collect()
     }
 
-    /// Has `behind` tell its positions to `ahead` until it is sent nothing. Returns its new purges, and whether there was a gap.
+    /// Has `behind` send its log positions to `ahead` and apply the replies, until there are none. Returns the cache purges that were new
+    /// to `behind`, and whether it has missed some for good.
     fn repair(behind: &mut PurgeLogs, ahead: &mut PurgeLogs, now: Instant) -> (Vec<Purge>, bool) {
         let mut made = Vec::new();
         let mut has_gap = false;

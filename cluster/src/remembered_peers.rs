@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 #[derive(Debug)]
 pub struct RememberedPeers {
     started: Instant,
-    /// The members at the end of the previous run.
+    /// The cluster members that this node knew when its previous run ended.
     previous: Vec<KnownPeer>,
     missing: BTreeMap<Arc<str>, KnownPeer>,
 }
@@ -51,8 +51,8 @@ impl RememberedPeers {
         })
     }
 
-    /// Returns the view with the missing peers as members that are gone since this node's start. Fields that only these peers could report
-    /// are empty.
+    /// Returns the view of the cluster with the peers added that this node knew before its restart and has not heard of since. They count
+    /// as gone since its start, and fields that only they could report are empty.
     pub fn add_to(&self, mut view: Arc<ClusterView>) -> Arc<ClusterView> {
         for peer in self.missing() {
             let info = MemberInfo {

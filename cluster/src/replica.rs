@@ -37,7 +37,8 @@ pub const RECORDS_MAX: usize = 1_000_000;
 /// changes that they describe.
 const BYTES_MAX: usize = 256 << 20;
 
-/// Existing records may grow up to this total in bytes, so that they can be changed when there is no room for new ones.
+/// The total size in bytes that all replicated records may reach by changes to existing ones. It is above `BYTES_MAX`, so that records can
+/// still be changed when there is no room for new ones.
 const GROWN_MAX: usize = BYTES_MAX / 4 * 5;
 
 /// The maximum total size in bytes of the records in one leaf of the hash tree. Random ids never reach it: if a million records take all
@@ -61,11 +62,11 @@ const DAY: Duration = Duration::from_secs(24 * HOUR);
 #[derive(Debug, Default)]
 pub struct Replica {
     held: CompressedRecords,
-    /// The total length of all records, and of audit records.
+    /// The total size in bytes of all encoded replicated records, and (next field) of the audit records among them.
     bytes: usize,
     audit_bytes: usize,
-    /// The stamp of the latest change that is at least [`ENDED_SHOWN_FOR`] old, as of the last
-    /// [`Replica::remove_expired`].
+    /// The timestamp of the latest record change that was at least [`ENDED_SHOWN_FOR`] old at the last [`Replica::remove_expired`]. An
+    /// expired API key is only removed if it expired no later than this, because the clock alone may have jumped.
     last_old_change: Hlc,
     digest: RecordDigest,
     lost: BTreeMap<(Hlc, RecordId, u32), LostEdit>,
@@ -85,15 +86,15 @@ pub struct MergeResult {
     pub forgotten: Vec<LostEdit>,
 }
 
-/// Why a record is refused.
+/// Why a new or changed replicated record is not accepted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum RecordRefusal {
     TooLong,
-    /// The record's stamp is more than a day in the future.
+    /// The replicated record's timestamp is more than a day in the future.
     Ahead,
-    /// A record of another kind has the same id.
+    /// A replicated record of another kind has the same id.
     Kind,
-    /// There is no room for more records.
+    /// There is no room for more replicated records.
     Full,
 }
 
@@ -227,7 +228,7 @@ impl Replica {
         Ok(MergeResult { record, changed, is_sender_behind, lost, forgotten })
     }
 
-    /// Adds a record that this node has stored, without checking its stamp.
+    /// Adds a replicated record that was read from this node's own disk, without checking whether its timestamp is in the future.
     pub fn load(&mut self, record: &Record) {
         self.put(record);
     }
@@ -265,8 +266,8 @@ impl Replica {
         is_outdated(record, wall) || expired_at(record, wall).is_some_and(|expired| expired <= self.last_old_change.wall_time())
     }
 
-    /// Removes old records and the content of ended ones. Returns the changes to store, where `None` deletes a record,
-    /// and the lost edits that were dropped.
+    /// Removes expired replicated records, and the content of those that were deleted long enough ago. Returns the changes to store, where
+    /// `None` deletes a record, and the lost edits (overwritten by concurrent ones) that are too old to keep.
     pub fn remove_expired(&mut self, wall: SystemTime) -> (Vec<(RecordId, Option<Bytes>)>, Vec<LostEdit>) {
         let old: Vec<_> = self.lost.keys().filter(|(stamp, ..)| stamp.wall_time() + LOST_KEPT <= wall).copied().collect();
         let forgotten = old.into_iter().filter_map(|key| self.lost.remove(&key)).collect();
@@ -295,7 +296,7 @@ impl Replica {
         (changed, forgotten)
     }
 
-    /// Edits that lost against concurrent ones, oldest first.
+    /// Returns the edits of replicated records that were overwritten by concurrent ones, oldest first.
     pub fn lost(&self) -> impl Iterator<Item = &LostEdit> {
         self.lost.values()
     }
@@ -333,7 +334,8 @@ impl Replica {
         self.held.leaf(leaf).into_iter().map(|(id, written)| (id, version(&written) as u64)).collect()
     }
 
-    /// Returns the records of another node that this node lacks or has in a different version.
+    /// Given the ids and version hashes of another node's replicated records, returns the ids of those that this node lacks or has in a
+    /// different version.
     pub fn missing(&self, theirs: &[(RecordId, u64)]) -> Vec<RecordId> {
         let mut ours = self.held.reader();
         let mut known = |id: RecordId, version: u64| ours.get(id).is_some_and(|written| self::version(written) as u64 == version);
@@ -387,7 +389,7 @@ pub fn hour_of(wall: SystemTime) -> u64 {
     wall.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() / HOUR)
 }
 
-/// Whether the record is so old, or ended so long ago, that it counts as absent.
+/// Whether the replicated record is older than its kind is kept, or was deleted so long ago, that it counts as absent.
 fn is_outdated(record: &Record, wall: SystemTime) -> bool {
     let outlived = record.kind.lasts().is_some_and(|lasts| record.stamp().wall_time() + lasts <= full_hour(wall));
     // The end of a client is kept for ever, because its keys end with it.
@@ -427,7 +429,7 @@ pub fn batches(sent: &[Record], bytes_max: usize) -> Vec<Bytes> {
     batches
 }
 
-/// Decodes a batch. Malformed records are `None`; decoding ends if the length of one is invalid.
+/// Decodes a batch of replicated records. Malformed records are `None`; decoding ends if the length of one is invalid.
 pub fn read_batch(batch: &[u8]) -> impl Iterator<Item = Option<Record>> {
     records::read_batch(batch).map(|record| record.ok().and_then(Record::of))
 }

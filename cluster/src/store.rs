@@ -95,7 +95,7 @@ pub enum StoreError {
 /// change is effective at once, even if it could not be written.
 pub struct NodeStore {
     store: Option<Box<dyn KeyValueStore>>,
-    /// Locked during disk access, which may take any time. Reads do not wait for it.
+    /// Locked during disk access, which may take any time. Reading the state in memory does not need this lock.
     disk_access: Mutex<()>,
     inner: Mutex<NodeStoreInner>,
     _lock: Option<Box<dyn DiskFile>>,
@@ -104,7 +104,7 @@ pub struct NodeStore {
 #[derive(Default)]
 struct NodeStoreInner {
     records: StoredRecords,
-    /// The names of the records that are not on disk yet.
+    /// The names of the entries of the node's state that have changed in memory and are not on disk yet.
     unwritten: BTreeSet<String>,
     /// The names of the records that could not be read.
     damaged: Vec<String>,
@@ -178,7 +178,7 @@ impl NodeStore {
         self.inner().trouble.clone()
     }
 
-    /// Records on disk that could not be read.
+    /// Returns the names of the entries in the node's state file that could not be read.
     pub fn damaged(&self) -> Vec<String> {
         self.inner().damaged.clone()
     }
@@ -198,7 +198,7 @@ impl NodeStore {
         let _ = self.write(GENERATION, generation.to_le_bytes().to_vec());
     }
 
-    /// Records that a run begins. Returns when the previous one began, unless [`Self::end_run`] has recorded its end.
+    /// Records that the node has started. If its previous run did not end cleanly with [`Self::end_run`], returns when that run began.
     pub fn begin_run(&self, wall: SystemTime) -> Option<SystemTime> {
         let unended = self.read(RUN, |bytes| bytes.try_into().ok().map(u64::from_le_bytes)).filter(|seconds| *seconds > 0);
         let seconds = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().max(1);
@@ -222,7 +222,7 @@ impl NodeStore {
         self.write(PEERS, serde_json::to_vec(&kept).expect("names and addresses are JSON"))
     }
 
-    /// Removes peers that will not come back.
+    /// Removes the peers for which `gone` holds from the stored list of known peers, because they will not come back.
     pub fn forget(&self, gone: impl Fn(&KnownPeer) -> bool) -> Result<(), StoreError> {
         let mut peers = self.peers();
         peers.retain(|peer| !gone(peer));
@@ -342,7 +342,7 @@ impl NodeStore {
         Ok(())
     }
 
-    /// Writes what could not be written before. Succeeds if there is nothing to write.
+    /// Writes the changes of the node's state that earlier writes failed to store. Succeeds if there is nothing to write.
     pub fn flush(&self) -> Result<(), StoreError> {
         self.store_unwritten()
     }

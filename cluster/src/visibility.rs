@@ -26,18 +26,19 @@ pub const ROW_MAX: usize = 2_000;
 /// One member's compact report of which members of its region it sees: a row of the region's visibility matrix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VisibilityRow {
-    /// The number of members that the row's publisher sees alive, itself included.
+    /// The number of members that the reporting member sees alive, itself included.
     alive: u32,
-    /// The exclusive or of the hashes of the live members' names.
+    /// The XOR of the name hashes of all members that the reporting member sees alive.
     digest: u64,
     listed: ListedHashes,
-    /// The name hashes of the members that are alive by gossip, but to which the row's publisher has no link.
+    /// The name hashes of the members that gossip shows as alive, but to which the reporting member has no peer link.
     unlinked: Vec<u32>,
     /// Whether a list of member name hashes was too long and has been truncated.
     cut: bool,
 }
 
-/// The name hashes of either the gone or the live members, whichever list is shorter.
+/// The members that a visibility report lists, by the hashes of their names: either those that the reporting member sees as gone or those
+/// that it sees alive, whichever list is shorter.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum ListedHashes {
     Gone(Vec<u32>),
@@ -49,20 +50,20 @@ enum ListedHashes {
 pub enum Visibility {
     /// The other member is alive, and there is a direct link to it.
     Linked,
-    /// The other member is alive by gossip, but there is no link to it.
+    /// Gossip shows the other member as alive, but the observing member has no direct peer link to it.
     AliveWithoutLink,
-    /// The other member was known, and is not heard of any more.
+    /// The observing member knew the other member, but no longer receives its heartbeats.
     Gone,
-    /// The other member was never heard of, or has been forgotten.
+    /// The observing member has never heard of the other member, or has removed it from its member list.
     Unknown,
-    /// The member's gossiped report of which members it sees does not tell whether it sees the other member.
+    /// It is unknown whether the observing member sees the other member: its compact gossiped report does not tell.
     Unsure,
 }
 
-/// Which member of a region sees which, from the rows that the members publish.
+/// Which member of a region sees which other, built from the report that each member publishes by gossip.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VisibilityMatrix {
-    /// The names of the members, sorted. They are the columns of the matrix.
+    /// The names of the region's members, sorted. They are the columns of the matrix of which member sees which.
     pub names: Vec<Arc<str>>,
     /// How each cluster member sees the members in `names`; `None` if it has not published that by gossip.
     pub rows: BTreeMap<Arc<str>, Option<Vec<Visibility>>>,

@@ -68,7 +68,7 @@ pub trait World: Send + Sync + 'static {
     /// A random number that callers cannot predict.
     fn random_u64(&self) -> u64;
 
-    /// Returns the three random numbers that every request needs for its ids.
+    /// Returns the three random numbers from which a request's request id, trace id and span id are made.
     fn random_triple(&self) -> [u64; 3] {
         [(); 3].map(|()| self.random_u64())
     }

@@ -61,7 +61,7 @@ pub(crate) struct Allowance {
     pub(crate) key_vault: Vec<Arc<str>>,
     pub(crate) identities: Vec<NodeIdentity>,
     pub(crate) addresses: Vec<AllowedAddress>,
-    /// Patterns of the providers that Kubernetes objects may name. The next two fields are the same for limits and hosts.
+    /// Name patterns of the auth providers that Kubernetes objects may refer to. The next two fields are the same for limits and hosts.
     pub(crate) providers: Vec<Arc<str>>,
     pub(crate) limits: Vec<Arc<str>>,
     pub(crate) hosts: Vec<Arc<str>>,

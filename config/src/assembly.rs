@@ -150,7 +150,8 @@ struct Sources<'a> {
     own: OwnFile<'a>,
     /// The documents to assemble, sorted by name; `None` if only the node's own file is loaded.
     documents: Option<&'a [Document]>,
-    /// Whether `documents` has only the changed documents and their neighbours, for an incremental update of the last configuration.
+    /// Whether `documents` has only the changed configuration documents and those that have to be checked with them, for an incremental
+    /// update of the last configuration.
     are_only_some: bool,
     /// The documents that are being changed, sorted by name.
     changed: &'a [Arc<str>],
@@ -358,8 +359,8 @@ fn build_from_documents(
     gateway.map(|gateway| GatewayConfig { revision, held, inputs, ..gateway })
 }
 
-/// Drops the problems of closed documents (those that cannot be served and answer 503), and returns `held` with the routes that answer 503
-/// because of them.
+/// Drops the errors and warnings of closed configuration documents, those that cannot be served in any version. Returns a copy of `held`
+/// that also lists the routes which answer 503 because of them.
 fn finish_closing(held: &HeldDocuments, served: &GatewayConfig, r: &mut ConfigReader<'_>) -> HeldDocuments {
     let closing = std::mem::take(&mut r.closing);
     r.problems.drop_at(|at| r.texts.document_of(at.file).is_some_and(|document| closing.documents.contains(document)));
@@ -414,6 +415,6 @@ pub struct LoadResult {
     pub problems: Vec<ConfigProblem>,
     /// Every file that was read or named, even if it could not be read. Changes to them can change the result.
     pub files: Vec<PathBuf>,
-    /// The directories in which includes with `*` were searched.
+    /// The directories that were searched for configuration files because an include has a `*`.
     pub folders: Vec<PathBuf>,
 }

@@ -36,7 +36,7 @@ pub(crate) struct CompiledFiles {
     pub(crate) texts: BTreeMap<PathBuf, Arc<str>>,
 }
 
-/// Combines the hash of some files with the settings by which they are compiled. Default settings leave the hash unchanged.
+/// Combines the hash of schema or OpenAPI files with the settings by which they are compiled. Default settings leave the hash unchanged.
 pub(crate) fn hash_with<T: Default + PartialEq + serde::Serialize>(files: u64, settings: &T) -> u64 {
     if *settings == T::default() { files } else { hash([&files.to_le_bytes()[..], serde_json::json!(settings).to_string().as_bytes()]) }
 }

@@ -72,9 +72,10 @@ use definitions::{ConfigDefinitions, Definitions};
 use node_sections::Operators;
 use std::{collections::HashMap, sync::Arc};
 
-/// Builds the configuration from the node's own sections and the parts of all sources. It may be used only if no error was reported.
+/// Builds the configuration from the node's own sections and the routes and definitions (`parts`) of all files and documents. The result
+/// may be used only if no error was reported.
 ///
-/// A new check across parts has to be known to [`Link`], or a change among many documents will miss it.
+/// A new check that spans several parts needs its dependency in [`Link`], or incremental updates will skip it.
 pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut ConfigReader<'_>) -> Option<GatewayConfig> {
     let NodeSections {
         at: main,
@@ -221,12 +222,12 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
     })
 }
 
-/// Returns the only table of its kind, or an empty one with all defaults.
+/// Returns a configuration section that only one file may have, or an empty one with all defaults if no file has it. Reports duplicates.
 fn single<T: ConfigValue>(tables: Vec<Spanned<T>>, name: &str, main: Span, r: &mut ConfigReader<'_>) -> Spanned<T> {
     first(tables, name, r).unwrap_or_else(|| Spanned { value: r.read_empty_table(main), at: main })
 }
 
-/// Returns the only table of its kind, if there is one. Reports duplicates in other files.
+/// Returns the first occurrence of a configuration section that only one file may have, such as `[defaults]`. Reports the others as errors.
 fn first<T>(mut tables: Vec<Spanned<T>>, name: &str, r: &mut ConfigReader<'_>) -> Option<Spanned<T>> {
     for again in tables.iter().skip(1) {
         let problem = r.problems.error(codes::DUPLICATE_NAME, again.at, format!("{name} is written in two files"));

@@ -21,7 +21,7 @@ pub(super) struct TableExchange {
 struct Peer {
     sent_upto: u64,
     sent_at: Option<Instant>,
-    /// The id of the peer's ban table, and the change up to which this node has received all.
+    /// The id of the peer's ban table, and the sequence number up to which this node has received all changes of that table.
     heard: (u64, u64),
 }
 

@@ -7,7 +7,7 @@ use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use std::{collections::BTreeMap, fmt};
 
-/// Digits of a hash that operators see.
+/// The number of digits to which a blob's hash is shortened when it is shown to operators.
 const SHORT: usize = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -26,7 +26,7 @@ impl BlobId {
         [half(&text[..32])?, half(&text[32..])?].as_flattened().try_into().ok().map(Self)
     }
 
-    /// The name of a revision for operators.
+    /// Returns the first digits of the hash, which operators see as the name of a configuration revision.
     pub fn short(self) -> String {
         self.to_string()[..SHORT].into()
     }

@@ -23,7 +23,7 @@ pub struct ChangeSet {
     pub node: Arc<str>,
     /// The logical timestamp of all document revisions in this configuration change, except the last one (the lead).
     pub stamp: u64,
-    /// The hash of the document list that was served before this change.
+    /// The hash of the list of configuration document versions that was served before this change.
     pub before: BlobId,
     /// The changed documents, each with the hash of its new content. `None` removes a document.
     pub documents: BTreeMap<Arc<str>, Option<BlobId>>,
@@ -34,7 +34,8 @@ pub struct ChangeSet {
 pub struct Change(pub(super) Arc<[Arc<Head>]>);
 
 impl ChangeSet {
-    /// Whether `head` is this change set's own revision of its document, or a later one whose author knew that revision.
+    /// Whether `head` is the revision that this change set (an atomic change of several documents) made of its document, or a later
+    /// revision whose author knew that one.
     pub(super) fn is_followed_by(&self, head: &Head) -> bool {
         let revision = &head.revision;
         revision.node == self.node && revision.stamp >= self.stamp || revision.knew.get(&self.node).is_some_and(|it| *it >= self.stamp)

@@ -21,8 +21,8 @@ const RETRY_MIN: Duration = Duration::from_secs(2 * 60);
 /// The longest wait before the node retries the current configuration after crashing with it.
 const RETRY_MAX: Duration = Duration::from_secs(2 * 60 * 60);
 
-/// The least spacing of configurations that are tracked to be marked as known good: of those that follow faster, only some are. This limits
-/// how many have to be kept.
+/// Limits how many configurations wait to be marked as known good, and so have to be kept. If the node serves new ones more often than this
+/// interval, only some of them are tracked.
 const CANDIDATE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Tracks which configurations a node has survived or crashed with. Each is named by the hash of its document list.
@@ -30,14 +30,16 @@ const CANDIDATE_INTERVAL: Duration = Duration::from_secs(60);
 #[serde(default)]
 pub struct CrashGuard {
     pub good: Option<BlobId>,
-    /// The configuration that was served last, apart from trials and fallbacks.
+    /// The configuration that the node served last, not counting changes on trial and earlier configurations that it fell back to after
+    /// crashes.
     pub last: Option<BlobId>,
     /// The configuration that was loaded last, which is the suspect after a crash.
     pub attempt: Option<BlobId>,
-    /// Whether a crash now would count against the current configuration, the fallback, or neither.
+    /// The configuration that a crash would be blamed on now: the current one, the earlier one that the node has fallen back to, or
+    /// neither.
     at_risk: Option<Risk>,
     unclean_ends: u32,
-    /// The number of crashes with the fallback configuration.
+    /// How often the node has also crashed with the earlier configuration to which it fell back.
     failed_fallbacks: u32,
     /// The configurations that have not run long enough to be marked as known good, each with the time when the node began to serve it.
     #[serde(skip)]
@@ -54,7 +56,7 @@ enum Risk {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StartChoice {
     Current,
-    /// The last good configuration, or else the one before the latest change.
+    /// The node starts with the last configuration that is known to run without a crash, or else with the one before the latest change.
     Fallback,
     /// The node starts without any configuration documents, so that at least the admin API and the connections to peers come up.
     Nothing,
@@ -91,7 +93,8 @@ impl CrashGuard {
         backoff(self.unclean_ends.saturating_sub(UNCLEAN_ENDS_MAX) + 1, chance, RETRY_MIN, RETRY_MAX)
     }
 
-    /// Marks a configuration as the suspect for a crash. The guard has to be stored before the configuration is loaded.
+    /// Records the configuration that is about to be loaded, so that a crash is blamed on it. This `CrashGuard` has to be written to disk
+    /// before the configuration is loaded.
     pub fn before_loading(&mut self, list: BlobId) {
         (self.attempt, self.at_risk) = (Some(list), Some(Risk::Current));
     }
@@ -100,12 +103,14 @@ impl CrashGuard {
         self.at_risk = Some(Risk::Fallback);
     }
 
-    /// Stops counting crashes against the cluster's configuration: the node stops, serves a fallback, or loads a draft.
+    /// Stops blaming crashes on the cluster's configuration. Called when the node stops, serves an earlier configuration instead, or loads
+    /// a proposed change (a draft).
     pub fn suspend(&mut self) {
         self.at_risk = None;
     }
 
-    /// Counts crashes again, if a configuration is not good yet, once the node is back at the one that it served last.
+    /// Blames crashes on the current configuration again, unless all served configurations are known to be good. Called when the node is
+    /// back at the configuration that it served last.
     pub fn resume(&mut self) {
         self.at_risk = (!self.candidates.is_empty()).then_some(Risk::Current);
     }
@@ -123,12 +128,13 @@ impl CrashGuard {
         (self.last, self.attempt, self.at_risk) = (Some(list), Some(list), Some(Risk::Current));
     }
 
-    /// When [`CrashGuard::advance`] has something to do.
+    /// Returns when the next configuration will have run long enough for [`CrashGuard::advance`] to mark it as known good.
     pub fn deadline(&self) -> Option<Instant> {
         self.candidates.front().map(|(since, _)| *since + GOOD_AFTER)
     }
 
-    /// Marks as good the configurations that the node has survived for long enough.
+    /// Marks as known good the configurations that the node has served for `GOOD_AFTER` without a crash, and resets the crash counts if
+    /// there are any.
     pub fn advance(&mut self, now: Instant) {
         while self.deadline().is_some_and(|deadline| deadline <= now) {
             self.good = self.candidates.pop_front().map(|(_, list)| list);

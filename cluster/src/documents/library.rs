@@ -17,13 +17,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Revisions that are kept of each document.
+/// How many revisions of each configuration document are kept in its history.
 pub const HISTORY_KEPT: usize = 20;
 
-/// The most bytes that all earlier revisions may take together. The oldest are dropped first.
+/// The most bytes that the earlier revisions of all configuration documents may take together. The oldest are dropped first.
 const HISTORY_BYTES: usize = 64 << 20;
 
-/// The most bytes that all blobs may take together.
+/// The most bytes that all blobs (the contents, revisions and version lists of configuration documents) may take together.
 const BYTES_MAX: usize = 512 << 20;
 
 const UNUSED_KEPT: Duration = Duration::from_secs(2 * 60);
@@ -50,8 +50,8 @@ struct LibraryState {
     /// The shards of configuration document lists that are cached in decoded form, the oldest first.
     decoded_parts: VecDeque<BlobId>,
     heads: Heads,
-    /// The change sets that `heads` refer to and whose blobs have not arrived yet. Nodes of releases without change sets pass on only the
-    /// revisions.
+    /// The hashes of the change sets (atomic changes of several documents) that revisions in `heads` belong to, but whose own blobs have
+    /// not arrived yet. Nodes of releases without change sets pass on only the revisions.
     awaited_sets: BTreeSet<BlobId>,
     /// A counter that grows when the documents' latest revisions (`heads`) change, or an awaited change set arrives.
     generation: u64,
@@ -70,7 +70,7 @@ struct Blob {
     /// The decoded configuration document, cached while in use so that an unchanged one is recognised by pointer equality. This copy counts
     /// towards no memory limit.
     content: Option<Arc<DocumentContent>>,
-    /// The blob decoded as a part of a document list. `None` inside if it is invalid.
+    /// The blob decoded as one shard of a list of configuration document versions. `None` inside if it is not a valid one.
     part: OnceLock<Option<Arc<ListPart>>>,
     /// Whether the blob is a shard of a configuration document list, and the contents of all its documents are stored. A configuration
     /// change then need not check them.
@@ -87,7 +87,7 @@ impl Blob {
     }
 }
 
-/// There is no room for another blob.
+/// The error that the node's store of configuration documents has no room for another blob.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LibraryFull;
 
@@ -192,7 +192,7 @@ impl Library {
         state.wanted(revision, with_list).into_iter().filter(|id| !state.blobs.contains_key(id)).collect()
     }
 
-    /// Keeps the blobs of a revision that is not committed yet from being dropped for another [`UNUSED_KEPT`].
+    /// Marks the blobs of a configuration document's uncommitted revision as used now, so that they are kept for another [`UNUSED_KEPT`].
     pub fn touch(&self, revision: BlobId, now: Instant) {
         let mut state = self.state();
         for id in state.wanted(revision, true) {
@@ -207,8 +207,8 @@ impl Library {
         state.keep(wanted);
     }
 
-    /// Accepts the revisions of configuration documents whose blobs this node has, up to the latest one for which it also has the list of
-    /// all document versions. Returns the newly accepted ones.
+    /// Accepts those of these document revisions whose blobs this node has, and returns the newly accepted ones. A revision that would be
+    /// the latest of all is only accepted if the node also has the list of document versions that it was checked with.
     pub fn admit(&self, revisions: &[BlobId]) -> Vec<Arc<Head>> {
         let mut state = self.state();
         let whole = revisions.iter().filter(|id| state.missing(**id, false).is_empty());
@@ -247,7 +247,7 @@ impl Library {
         act(&mut self.state().guard)
     }
 
-    /// The revisions of a document that are here, the latest first.
+    /// Returns the revisions of a configuration document that this node has stored, the latest first.
     pub fn history(&self, document: &str) -> Vec<Arc<Head>> {
         self.state().history(document).0
     }
@@ -430,7 +430,8 @@ impl LibraryState {
         needed
     }
 
-    /// Returns the blobs that a configuration document's revision needs, as far as the blobs that this node already has can tell.
+    /// Returns the hashes of the blobs that a configuration document's revision needs, with those of its list of document versions if
+    /// `with_list` is set. The result lacks blobs that only a still missing blob refers to.
     fn needed(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
         let Some(head) = self.head(revision) else { return vec![revision] };
         let mut needed: Vec<BlobId> = [revision].into_iter().chain(head.revision.content).collect();
@@ -440,8 +441,9 @@ impl LibraryState {
         needed
     }
 
-    /// Returns the blobs that a revision needs, plus those of its change set. A node serves the latest change without the latter, but needs
-    /// them to try it, to merge it with others, and to return to the configuration before it.
+    /// Returns the blobs that a document revision needs, plus those of its change set (an atomic change of several documents). A node can
+    /// serve the latest change without the latter, but needs them for a trial of it, to merge it with others, and to return to the
+    /// configuration before it.
     fn wanted(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
         let mut wanted = self.needed(revision, with_list);
         let Some((set, head)) = self.head(revision).and_then(|head| Some((head.revision.set?, head))) else { return wanted };

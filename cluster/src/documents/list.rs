@@ -22,7 +22,8 @@ impl PartialEq for DocumentList {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ListEntry {
-    /// The served version of the document; `None` if its only changes are set aside.
+    /// The served version of the configuration document; `None` if all its revisions were set aside because they conflict with other
+    /// changes.
     pub served: Option<ServedVersion>,
     /// For each node, the timestamp of its latest change to the document that this list has taken into account, whether served or not.
     pub known: BTreeMap<Arc<str>, u64>,
@@ -38,7 +39,8 @@ pub struct ServedVersion {
     pub content: Option<BlobId>,
     pub stamp: u64,
     pub node: Arc<str>,
-    /// The [`ChangeSet`](super::ChangeSet) of the revision.
+    /// The hash of the [`ChangeSet`](super::ChangeSet) that the revision belongs to, if several configuration documents were changed
+    /// atomically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set: Option<BlobId>,
 }
@@ -124,7 +126,8 @@ impl DocumentList {
         entry.aside = None;
     }
 
-    /// Records in the document's entry that the revision `head`, and all revisions that its author knew, have been merged.
+    /// Records in a configuration document's entry that this list has taken into account the revision `head`, and all revisions that its
+    /// author knew. Returns the entry.
     pub(super) fn note(&mut self, head: &Head) -> &mut ListEntry {
         let revision = &head.revision;
         let entry = self.0.get_or_add(&revision.document);

@@ -19,7 +19,7 @@ use std::{
 };
 use units::Unit;
 
-/// For each document, the latest change of each node.
+/// The latest revision that each node has made of each configuration document.
 #[derive(Clone, Default, Debug)]
 pub struct Heads {
     /// For each configuration document, the latest revision that each node has made, sorted by node.
@@ -32,7 +32,8 @@ pub struct Heads {
 pub struct Merged {
     pub heads: Heads,
     pub list: DocumentList,
-    /// Whether the document list accounts for all of the latest changes. It lacks those of a change set that has not fully arrived.
+    /// Whether the merge has taken all of the latest document revisions into account. It skips those of an atomic change of several
+    /// documents until all of that change has arrived.
     is_decided: bool,
 }
 
@@ -45,14 +46,16 @@ pub struct Conflict {
 
 #[derive(Clone, Debug)]
 pub enum ConflictReason {
-    /// The change does not fit changes of other documents that were made at the same time.
+    /// The document's change is not served because it conflicts with concurrent changes of other configuration documents. The string says
+    /// why.
     SetAside(String),
     /// The change lost against the given concurrent change to the same document, which has a later timestamp.
     Lost(Arc<Head>),
 }
 
 impl Heads {
-    /// Stores a change if it is later than its node's previous change of the document. Returns whether it was.
+    /// Stores a revision of a configuration document if it is later than the last one that the same node made of it. Returns whether it
+    /// was.
     pub fn insert(&mut self, head: Arc<Head>) -> bool {
         let is_new = !self.has(&head.revision.document, &head.revision.node, head.revision.stamp);
         if is_new {
@@ -160,7 +163,8 @@ impl Heads {
         Merged { heads: self, list, is_decided }
     }
 
-    /// Returns the latest document changes that `list` does not account for yet, grouped by document.
+    /// Returns each node's latest revisions of configuration documents that are not merged into `list` yet, grouped by document. `similar`
+    /// is another merge result, which only saves time.
     fn unknown_to(&self, list: &DocumentList, similar: Option<&Merged>) -> Vec<Arc<Head>> {
         let is_known = |part: &usize| {
             let is_same =

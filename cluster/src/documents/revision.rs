@@ -12,7 +12,7 @@ const CHANGE_GROUP: u32 = 1;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DocumentRevision {
     pub document: Arc<str>,
-    /// The node that took the change.
+    /// The node on which this revision of the configuration document was made.
     pub node: Arc<str>,
     /// The revision's hybrid logical clock time, later than every change that its node knew.
     pub stamp: u64,
@@ -34,7 +34,8 @@ pub struct DocumentRevision {
     pub list: BlobId,
     /// The routes of this configuration document that had access restrictions, as the revision's author saw them.
     pub protected: Vec<Arc<str>>,
-    /// The protected routes that this change opens to every caller, with the author's consent.
+    /// The ids of the routes that had access restrictions and that this change opens to every caller. The author has explicitly allowed
+    /// that.
     pub opened: Vec<Arc<str>>,
     /// The patterns of the document names that the author was allowed to change. The list is empty if the author was not restricted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -65,7 +66,8 @@ impl DocumentRevision {
         to_json(self)
     }
 
-    /// The revisions of the document that this one follows.
+    /// Returns the revisions of the configuration document that this one replaces: the one served before it, and the conflicts that it
+    /// resolves.
     pub fn predecessors(&self) -> impl Iterator<Item = BlobId> {
         self.parent.into_iter().chain(self.settles.iter().copied())
     }
@@ -77,7 +79,8 @@ impl Head {
         (self.revision.stamp, &self.revision.node, self.id)
     }
 
-    /// Whether the author knew another change of the same document.
+    /// Whether the author of this revision knew `other`, another revision of the same configuration document, so that the two are not
+    /// concurrent.
     pub fn knew(&self, other: &Self) -> bool {
         self.revision.knew.get(&other.revision.node).is_some_and(|known| *known >= other.revision.stamp)
     }
@@ -89,7 +92,8 @@ impl Head {
 }
 
 impl ChangeRecord {
-    /// Reads a change from a replicated record. Returns `None` for a record of another kind, or an invalid one.
+    /// Decodes the replicated record that announces a configuration document's revision. Returns `None` for a record of another kind, or an
+    /// invalid one.
     pub fn of(record: &Record) -> Option<Self> {
         if record.kind != RecordKind::DOCUMENT {
             return None;

@@ -12,7 +12,7 @@ use std::{
 const MAGIC: u16 = 45_139;
 const VERSION: u8 = 0;
 
-/// One incarnation of a member in one ring. chitchat treats each incarnation as a node.
+/// Identifies one run (incarnation) of a cluster member in one gossip group. chitchat, the gossip library, treats each as a separate node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct IncarnationId {
     pub(super) name: Arc<str>,
@@ -33,7 +33,7 @@ impl IncarnationId {
 pub(super) struct DigestEntry {
     pub(super) id: IncarnationId,
     pub(super) heartbeat: u64,
-    /// Tombstones up to this version have been removed.
+    /// The version of the member's state up to which the tombstones of deleted gossip keys have been removed.
     pub(super) collected: u64,
     pub(super) version: u64,
 }
@@ -60,13 +60,14 @@ impl MessageKind {
     }
 }
 
-/// A message written by this node's chitchat.
+/// A parsed gossip message that this node's own gossip library, chitchat, has written.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct ParsedMessage<'a> {
     pub(super) kind: MessageKind,
-    /// The digest entries of the message. Empty in an Ack.
+    /// The gossip message's digest: the heartbeat and state version of each member that it lists. Empty in an Ack, the last message of an
+    /// exchange.
     pub(super) digest: Vec<DigestEntry>,
-    /// The blocks of the message's delta, still encoded. Empty in a Syn.
+    /// The gossip message's delta (changes of members' state), still encoded in blocks. Empty in a Syn, the first message of an exchange.
     pub(super) delta: &'a [u8],
 }
 
@@ -90,7 +91,8 @@ pub(super) fn read(bytes: &[u8]) -> Option<ParsedMessage<'_>> {
     Some(ParsedMessage { kind, digest, delta })
 }
 
-/// Writes a message that this node's chitchat will read. `delta` consists of blocks.
+/// Encodes a gossip message in the format of chitchat, the gossip library, for this node's own instance of it to read. `delta` has the
+/// changes of members' state, already encoded in blocks.
 pub(super) fn write(kind: MessageKind, ring: &str, digest: &[DigestEntry], delta: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(64 + digest.len() * 64 + delta.len());
     bytes.extend(MAGIC.to_le_bytes());
@@ -138,7 +140,7 @@ pub(super) fn put_ip(bytes: &mut Vec<u8>, ip: IpAddr) {
     }
 }
 
-/// Reads from the front; each method returns `None` if there are too few bytes.
+/// Reads values from the front of a byte slice. Each method returns `None` if too few bytes are left.
 pub(super) struct ByteReader<'a>(pub(super) &'a [u8]);
 
 impl<'a> ByteReader<'a> {

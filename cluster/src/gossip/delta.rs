@@ -8,15 +8,15 @@
 use super::chitchat_format::{ByteReader, IncarnationId};
 use std::collections::BTreeSet;
 
-/// The maximum length of an unpacked delta. The rest of a longer one is ignored, and comes again with the next
-/// exchange.
+/// The maximum length in bytes of a decompressed gossip delta (changes of members' state). The rest of a longer one is ignored, and the
+/// peer sends it again in the next gossip exchange.
 const RAW_MAX: usize = 256 << 10;
 
-/// The maximum length of an unpacked block.
+/// The maximum length in bytes of one decompressed block of a gossip delta.
 const BLOCK_MAX: usize = u16::MAX as usize;
 
-/// The maximum number of blocks. chitchat fills a block with 16 KiB before it begins another one, so that [`RAW_MAX`]
-/// needs a quarter of this. Each block costs time, even an empty one.
+/// The maximum number of blocks in a gossip delta. chitchat, the gossip library, fills a block with 16 KiB before it begins another one, so
+/// that [`RAW_MAX`] bytes need a quarter of this number. Each block costs time, even an empty one.
 const BLOCKS_MAX: usize = 64;
 
 /// The longest gossip key, in bytes. The keys that members really publish are much shorter.
@@ -151,13 +151,14 @@ impl DeltaOperation {
     }
 }
 
-/// Whether a member of any release could write this key and value. Unknown keys are accepted, because a newer release may use them.
+/// Whether a cluster member of any release could have gossiped this key and value. Unknown keys are accepted, because a newer release may
+/// use them.
 fn is_sound(key: &str, value: &str, status: u8) -> bool {
     let graphic = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
     !key.is_empty() && key.len() <= KEY_MAX && value.len() <= VALUE_MAX && graphic(key) && graphic(value) && status != 2
 }
 
-/// The operations of a delta; `None` if it is malformed or longer than [`RAW_MAX`].
+/// Decompresses a gossip delta into its encoded operations. Returns `None` if it is malformed or longer than [`RAW_MAX`].
 pub(super) fn unpacked(blocks: &[u8]) -> Option<Vec<u8>> {
     unpack(blocks).ok().filter(|(_, cut)| !cut).map(|(raw, _)| raw)
 }

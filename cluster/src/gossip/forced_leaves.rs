@@ -22,7 +22,7 @@ pub(super) struct ForgottenMembers {
 pub(super) struct ForgottenEntry {
     pub(super) generation: u64,
     until: Instant,
-    /// Whether an operator asked on this node to forget the member or region.
+    /// Whether the operator's request to remove the member or region from the cluster was made on this node, and not learned by gossip.
     pub(super) ours: bool,
 }
 
@@ -54,7 +54,8 @@ impl ForgottenMembers {
     }
 }
 
-/// Records a member or region as forgotten up to `generation`. Returns whether the entry was new and there was room for it.
+/// Records in `held` that an operator has removed the member or region `name` from the cluster, for all its runs up to the number
+/// `generation`. Returns `false` if that was known already, or if there is no room.
 fn hold(held: &mut BTreeMap<Arc<str>, ForgottenEntry>, name: &Arc<str>, generation: u64, ours: bool, now: Instant) -> bool {
     let known = held.get(name);
     let news = known.is_none_or(|known| generation > known.generation) && (known.is_some() || held.len() < FORGOTTEN_MAX);

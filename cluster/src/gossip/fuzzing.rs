@@ -13,7 +13,7 @@ use super::{
 use chitchat::{ChitchatMessage, Deserializable};
 use std::{net::SocketAddr, sync::Arc, time::Instant};
 
-/// A message as it is sent between peers, parsed.
+/// A parsed gossip message in the format that peers exchange, exposed to fuzzers.
 pub struct FuzzMessage<'a>(PackedMessage<'a>);
 
 impl<'a> FuzzMessage<'a> {
@@ -26,7 +26,7 @@ impl<'a> FuzzMessage<'a> {
     }
 }
 
-/// Validates the blocks of a delta; `None` if they are malformed.
+/// Validates a gossip delta (changes of members' state), and returns its blocks without the invalid changes; `None` if it is malformed.
 pub fn validate_delta(blocks: &[u8]) -> Option<Vec<u8>> {
     delta::validate(blocks, |_| true).ok().map(|validated| validated.blocks)
 }
@@ -78,7 +78,7 @@ pub fn is_native(bytes: &[u8]) -> bool {
 pub struct FuzzPublishedState(published_state::PublishedState);
 
 impl FuzzPublishedState {
-    /// Sets the value of a key, or deletes it.
+    /// Sets the value of one of the member's gossip keys, or deletes the key if `value` is `None`.
     pub fn take(&mut self, key: &str, value: Option<&str>) {
         self.0.update(key, value);
     }

@@ -15,7 +15,7 @@ const WORLD: BudgetRate = BudgetRate { rate: 3_000.0, burst: 80_000.0 };
 
 #[derive(Debug)]
 struct BudgetRate {
-    /// Bytes per second that may be sent permanently.
+    /// The sustained rate at which gossip may be sent, in bytes per second.
     rate: f64,
     /// Bytes that may be sent at once after a quiet period. A message that exceeds the budget is still sent whole.
     burst: f64,

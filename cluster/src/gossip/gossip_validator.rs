@@ -39,7 +39,8 @@ const ENTRIES_FACTOR: usize = 4;
 /// How many entries a received gossip digest may have beyond those that `ENTRIES_FACTOR` allows.
 const ENTRIES_SPARE: usize = 256;
 
-/// Higher than any version or heartbeat. chitchat sends no changes to a peer that claims to have this version.
+/// A value above any real state version or heartbeat in a gossip digest. chitchat, the gossip library, sends no changes of a member to a
+/// peer that claims to have this version.
 const NOTHING_NEWER: u64 = u64::MAX;
 
 pub(super) struct GossipValidator {
@@ -49,7 +50,7 @@ pub(super) struct GossipValidator {
     roster: Roster,
     /// The highest heartbeat and state version that this node can have gossiped about itself. Higher ones from a peer are forged.
     published_max: (u64, u64),
-    /// A message contained a newer state of this node than it has published.
+    /// Whether a peer's gossip message has contained a newer state of this node than the node has published.
     forged: bool,
     /// Counts gossip messages, to choose which members a digest names by their full id instead of a hash.
     message_count: usize,
@@ -61,9 +62,9 @@ pub(super) struct GossipValidator {
 /// Counts of incoming gossip that failed validation, by reason.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct GossipRejections {
-    /// Malformed messages, messages of another ring, and messages of incompatible releases.
+    /// Gossip messages that are malformed, belong to another gossip group, or come from an incompatible release.
     pub unreadable: u64,
-    /// Messages that are too long or have too many entries.
+    /// Gossip messages that are too long or have too many digest entries.
     pub oversized: u64,
     /// New incarnations (runs) of members that were ignored because the gossip digest had no room for them.
     pub crowded_out: u64,
@@ -83,12 +84,13 @@ impl std::ops::AddAssign for GossipRejections {
     }
 }
 
-/// The content of a Syn that determines the reply: heartbeat and version of each incarnation.
+/// The part of a gossip request (Syn) that determines the reply: the heartbeat and state version of each member incarnation (run), by the
+/// hash of its id.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(super) struct SynDigest(BTreeMap<u32, (u64, u64)>);
 
 impl SynDigest {
-    /// Whether the sender knows so few members that it has hardly any other peer to gossip with.
+    /// Whether the sender of this gossip digest knows so few members that it has hardly any other peer to gossip with.
     pub(super) fn is_of_newcomer(&self) -> bool {
         self.0.len() < NAMED_MAX
     }
@@ -98,19 +100,20 @@ impl SynDigest {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct ValidatedMessage {
     pub(super) native: Vec<u8>,
-    /// The sender's digest, if the message is a Syn.
+    /// The sender's gossip digest, if the message is a Syn, the request that begins a gossip exchange.
     pub(super) heard: Option<SynDigest>,
 }
 
-/// The recipient of a message.
+/// The recipient of a gossip message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum GossipRecipient<'a> {
     Member(SocketAddr),
-    /// Any member.
+    /// The gossip message may go to any member.
     Anyone,
-    /// The sender of the Syn that this message replies to.
+    /// The gossip message is a reply to the peer that has sent a request (Syn) with this digest.
     Asker(&'a SynDigest),
-    /// The sender of a Syn, when the budget does not allow a full reply. It gets a few names of members that it can ask.
+    /// A peer that knows few members and has sent a gossip request (Syn) with this digest, when the bandwidth budget does not allow a full
+    /// reply. It only gets a few names of members that it can ask.
     Newcomer(&'a SynDigest),
 }
 
@@ -147,7 +150,8 @@ impl GossipValidator {
         self.forged
     }
 
-    /// Packs a message of this node's chitchat. Returns `None` if it is not worth sending.
+    /// Converts a message of this node's gossip library, chitchat, into the compact format that peers exchange. Returns `None` if it is not
+    /// worth sending.
     pub(super) fn pack(&mut self, message: &[u8], recipient: GossipRecipient<'_>, now: Instant) -> Option<Vec<u8>> {
         let message = chitchat_format::read(message)?;
         if message.kind != MessageKind::Ack {
@@ -199,7 +203,8 @@ impl GossipValidator {
         Some(packed.bytes())
     }
 
-    /// Validates a message and restores it for this node's chitchat. Returns `None` if it is rejected.
+    /// Validates a peer's gossip message, and converts it from the compact format between peers to that of chitchat, the gossip library.
+    /// Returns `None` if it is rejected.
     pub(super) fn validate(&mut self, bytes: &[u8], now: Instant) -> Option<ValidatedMessage> {
         let entries_max = ENTRIES_FACTOR * self.roster.len() + ENTRIES_SPARE;
         let packed = match packing::unpack(bytes, entries_max) {
@@ -251,8 +256,9 @@ impl GossipValidator {
         Some(ValidatedMessage { native: chitchat_format::write(packed.kind, &self.ring, &digest, &blocks), heard })
     }
 
-    /// Adds entries that keep chitchat from sending unnecessary changes: for muted incarnations, and in a SynAck for
-    /// all that are not mentioned, because the sender omits what is the same on both sides.
+    /// Adds entries to a peer's gossip digest so that chitchat, the gossip library, sends it no unnecessary changes. They are added for
+    /// member incarnations that are excluded from gossip (muted), and in a SynAck for all that it does not list, because its sender omits
+    /// what is the same on both sides.
     fn fill(&self, kind: MessageKind, digest: &mut Vec<DigestEntry>) {
         let silent = |id: &IncarnationId| DigestEntry { id: id.clone(), heartbeat: 0, collected: 0, version: NOTHING_NEWER };
         match kind {

@@ -17,9 +17,9 @@ use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct MemberRecord {
     pub(super) incarnation: u64,
-    /// The version of the member's state in its region's ring.
+    /// The version of the state that the member has published in its region's gossip group.
     pub(super) version: u64,
-    /// The member's last heartbeat received in its region's ring.
+    /// The last heartbeat number that was received from the member in its region's gossip group.
     pub(super) heartbeat: u64,
     pub(super) gone: bool,
     /// What the member publishes about itself, without the health of services, which regions exchange as a summary.
@@ -93,7 +93,8 @@ impl MemberRecord {
         )
     }
 
-    /// Parses a member record. Returns `None` for a string that no representative writes.
+    /// Parses the gossip value in which a region's representative relays the state of one member. Returns `None` if the string is not
+    /// valid.
     pub(super) fn read(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         let mut word = || words.next();

@@ -19,8 +19,9 @@ use std::net::{IpAddr, SocketAddr};
 
 const FORMAT: u8 = 1;
 
-/// The maximum length of a message. chitchat keeps its messages within a datagram, and packing hardly ever makes them
-/// longer. A link could carry four times as much, but reading it would cost time.
+/// The maximum length in bytes of a gossip message between peers. chitchat, the gossip library, keeps its messages within a datagram, and
+/// converting them to this format hardly ever makes them longer. A peer link could carry four times as much, but reading it would cost
+/// time.
 pub(super) const BYTES_MAX: usize = 64 << 10;
 
 /// The fewest bytes of a gossip digest entry with a member's full id, to check an entry count before memory is allocated.
@@ -38,7 +39,7 @@ pub(super) fn short_id(id: &IncarnationId) -> u32 {
     }
 }
 
-/// A hash that identifies a ring. Messages of other rings are rejected.
+/// Returns the hash of a gossip group's name, which each of its messages carries. Messages of other groups are rejected.
 pub(super) fn ring_hash(ring: &str) -> u32 {
     stable_hash(&[ring.as_bytes()]) as u32
 }
@@ -61,7 +62,7 @@ pub(super) struct PackedMessage<'a> {
     pub(super) delta: &'a [u8],
 }
 
-/// Why a message was rejected.
+/// Why a peer's gossip message could not be parsed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum UnpackError {
     /// The gossip message is longer than [`BYTES_MAX`].
@@ -100,7 +101,7 @@ impl PackedMessage<'_> {
     }
 }
 
-/// Parses a message with at most `entries_max` entries.
+/// Parses a peer's gossip message, whose digest may have at most `entries_max` entries.
 pub(super) fn unpack(bytes: &[u8], entries_max: usize) -> Result<PackedMessage<'_>, UnpackError> {
     if bytes.len() > BYTES_MAX {
         return Err(UnpackError::Length);

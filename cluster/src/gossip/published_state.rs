@@ -35,7 +35,7 @@ use std::{
 /// The maximum length of the build identifier and of the configuration hash that a member publishes by gossip.
 const TOKEN_MAX: usize = 64;
 
-/// The shortest time after which a member may ask to be forgotten.
+/// The smallest `forget_after` that a member may publish: how long others keep it in their member lists after it stops responding.
 const FORGET_AFTER_MIN: Duration = Duration::from_secs(60);
 
 const SERVICES_MAX: usize = 512;
@@ -43,10 +43,10 @@ const RECORDS_MAX: usize = 2_048;
 const REGIONS_MAX: usize = 64;
 const SPEAKERS_MAX: usize = 8;
 
-/// The maximum number of forgotten members, and of forgotten regions.
+/// The maximum number of members, and separately of regions, that a node records as removed from the cluster by an operator.
 pub(super) const FORGOTTEN_MAX: usize = 256;
 
-/// Everything that one incarnation has published in one ring.
+/// The parsed keys and values that one incarnation (run) of a cluster member has published in one gossip group.
 #[derive(Default, PartialEq, Debug)]
 pub(super) struct PublishedState {
     pub(super) static_info: Option<StaticInfo>,
@@ -64,7 +64,7 @@ pub(super) struct PublishedState {
     pub(super) notes: BTreeMap<Arc<str>, RegionNote>,
     pub(super) region_health: BTreeMap<Arc<str>, BTreeMap<Arc<str>, ServiceHealth>>,
     pub(super) ended: bool,
-    /// The number of keys that could not be parsed.
+    /// The number of the member's gossip keys that could not be parsed.
     pub(super) unreadable: u64,
 }
 
@@ -86,7 +86,7 @@ pub(super) struct RegionNote {
 }
 
 impl PublishedState {
-    /// Sets the value of a key, or deletes it.
+    /// Parses and stores the value of one of the member's gossip keys, or deletes the key if `value` is `None`.
     pub(super) fn update(&mut self, key: &str, value: Option<&str>) {
         let read = match key.split_once('/') {
             None => self.take_plain(key, value),
@@ -139,7 +139,8 @@ impl PublishedState {
         }
     }
 
-    /// Builds a member's info from its published keys. Returns `None` until it has published at least `f` and `s`.
+    /// Builds a member's info from its gossip keys. Returns `None` until it has published at least its static info (the key `f`) and its
+    /// state (the key `s`).
     pub(super) fn member_info(&self, address: SocketAddr) -> Option<MemberInfo> {
         let StaticInfo { region, zone, protocol, build } = self.static_info.clone()?;
         let (configuration, load, health) = (Arc::clone(&self.configuration), self.load, self.health.clone());
@@ -148,8 +149,8 @@ impl PublishedState {
     }
 }
 
-/// Parses the seconds after which a gone member asks to be forgotten. It cannot ask to be forgotten before others are sure that it is gone,
-/// or to be remembered for longer than other members.
+/// Parses a member's `forget_after`: the seconds for which others keep listing it after it stops responding. Returns `None` for a time too
+/// short for them to be sure that it is gone, or longer than other members are remembered.
 fn forget_after(seconds: &str) -> Option<Duration> {
     number(seconds).map(Duration::from_secs).filter(|after| (FORGET_AFTER_MIN..=REMEMBERED_FOR).contains(after))
 }

@@ -25,9 +25,9 @@ pub(super) struct RecordRelay {
 }
 
 impl RecordRelay {
-    /// Updates the member records that this node publishes by gossip as a representative of its region. `known` are all records that it
-    /// has. `others` are those that other live representatives publish. `beyond` are those of representatives behind a partition: they are
-    /// only contradicted, not relied upon.
+    /// Decides which membership records this node publishes by gossip as a representative of its region. `known` are all records that it
+    /// has, and `others` those that other live representatives publish. `beyond` are those of representatives behind a network partition:
+    /// this node corrects them if they are outdated, but does not count on them to inform anyone.
     pub(super) fn step(&mut self, known: &MemberRecords, others: &MemberRecords, beyond: &MemberRecords, rank: usize, now: Instant) {
         self.written.retain(|name, _| known.contains_key(name));
         self.unpublished.retain(|name, _| known.contains_key(name));
@@ -61,7 +61,8 @@ impl RecordRelay {
         self.written.iter()
     }
 
-    /// Whether there are member records that this node will publish unless a higher-ranked representative does so first.
+    /// Whether there are membership records that this node will publish by gossip unless a higher-ranked representative of its region does
+    /// so first.
     pub(super) fn waits(&self) -> bool {
         !self.unpublished.is_empty()
     }

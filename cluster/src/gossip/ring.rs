@@ -33,31 +33,32 @@ use tokio::sync::mpsc;
 /// A placeholder seed address for chitchat, the gossip library. Messages sent to it go to any connected peer. No member has this address.
 const ANYONE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED), 1);
 
-/// The maximum number of unread messages. A node receives about six for each one that it starts an exchange with.
+/// The maximum number of received gossip messages that wait to be read. A node receives about six for each gossip exchange that it starts.
 const INBOX_MAX: usize = 256;
 
 /// A member is considered dead after a silence of this many mean heartbeat intervals.
 const PHI: f64 = 8.0;
 
-/// The number of heartbeat intervals in the mean: few enough to adapt to a new pace within some minutes.
+/// The number of heartbeat intervals over which the failure detector computes their mean: few enough to adapt to a new pace within some
+/// minutes.
 const SAMPLES: usize = 200;
 
 /// The longest heartbeat interval that the failure detector includes in its mean. Longer ones are interruptions, and would delay the
 /// detection of the next one.
 const PAUSE_MAX: Duration = HEARD_FOR;
 
-/// A dead member is still named to others for half of this time, and then removed. Members that have left are muted
-/// much earlier.
+/// How long the gossip library keeps a dead member. It mentions the member to peers for the first half of this time. Members that have left
+/// on purpose are excluded from gossip much earlier.
 const DEAD_FOR: Duration = Duration::from_secs(5 * 60);
 
-/// How long a deleted key is published as deleted.
+/// How long the tombstone of a deleted gossip key is kept and sent to peers.
 const TOMBSTONE_FOR: Duration = Duration::from_secs(15 * 60);
 
 /// A gossip Ack of up to this many bytes is sent regardless of the bandwidth budget, so that a node's announcement of leaving is not
 /// delayed.
 const NEWS_MAX: usize = 1_024;
 
-/// The number of peers that get an urgent change at once.
+/// The number of peers that are contacted at once when this node's gossiped state has an urgent change.
 const HURRY: usize = 3;
 
 /// What a gossip group (ring) uses from the rest of the node: clock, transport, counters and bandwidth budget.
@@ -74,8 +75,8 @@ pub(super) struct RingChannel {
     ring: RingScope,
     validator: Mutex<GossipValidator>,
     inbox: mpsc::Sender<(SocketAddr, Bytes)>,
-    /// Members of this region that should be in the world ring. Messages to any member may go to them, because the
-    /// transport itself only chooses peers of other regions.
+    /// The addresses of this region's other members that should be in the cross-region gossip group. A gossip message without a specific
+    /// recipient may go to one of them, because the transport itself only chooses peers of other regions.
     neighbours: Mutex<Vec<SocketAddr>>,
     context: RingContext,
 }
@@ -209,7 +210,8 @@ impl OpenRing {
         (&mut self.ended).await
     }
 
-    /// Copies the members' current gossip state from chitchat into the ring's table in the view builder.
+    /// Copies the members' current state in this gossip group from chitchat, the gossip library, into the member table that `table`
+    /// selects.
     pub(super) async fn look(
         &self,
         view_builder: &Mutex<ViewBuilder>,

@@ -36,22 +36,23 @@ pub(super) struct RingTable {
 pub(super) struct IncarnationStatus {
     pub(super) live: bool,
     pub(super) heartbeat: u64,
-    /// When the heartbeat last increased.
+    /// When the member's heartbeat counter was last seen to increase in gossip.
     heard_at: Instant,
-    /// Since when the heartbeat has increased without a pause.
+    /// Since when the member's heartbeat counter has kept increasing, without a pause longer than `HEARD_FOR`.
     steady_since: Instant,
     pub(super) version: u64,
-    /// Tombstones up to this version have been removed. If this value changes, deletions may have been missed.
+    /// The version of the member's state up to which the tombstones of deleted gossip keys have been removed. If this value changes,
+    /// deletions may have been missed.
     collected: u64,
     pub(super) published: PublishedState,
-    /// The member's info, set once it has published all required keys.
+    /// What the member publishes about itself; `None` until it has published all required gossip keys.
     pub(super) info: Option<Arc<MemberInfo>>,
     pub(super) first: Instant,
     /// Whether this incarnation (run) of the member was ever seen alive, and not only named in the gossip of others.
     pub(super) was_live: bool,
     /// Since when gossip has not shown this incarnation (run) of the member as alive.
     pub(super) quiet_since: Option<Instant>,
-    /// Since when the incarnation has announced that it leaves the cluster or the ring.
+    /// Since when this incarnation (run) of the member has announced that it leaves the cluster or this gossip group.
     pub(super) over_since: Option<Instant>,
     /// Whether the incarnation has published more keys than any correct member does.
     pub(super) has_too_many_keys: bool,
@@ -161,7 +162,7 @@ impl RingTable {
         self.round += 1;
     }
 
-    /// Whether anything except heartbeats has changed since the last call.
+    /// Whether anything in this table of members' gossiped state, except heartbeats, has changed since the last call.
     pub(super) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
@@ -189,7 +190,8 @@ impl RingTable {
         self.incarnations.range(least..=most)
     }
 
-    /// Whether a newer incarnation of the same member has published its static info.
+    /// Whether a newer incarnation (a later run) of the same member is known, and has gossiped its static info, such as its region and
+    /// zone.
     pub(super) fn is_superseded(&self, id: &IncarnationId) -> bool {
         let newer = self.incarnations.range((Excluded(id), Unbounded)).take_while(|(other, _)| other.name == id.name);
         newer.map(|(_, status)| status).any(|status| status.published.static_info.is_some())
@@ -197,13 +199,13 @@ impl RingTable {
 }
 
 impl IncarnationStatus {
-    /// Whether the incarnation is alive and has not announced that it leaves.
+    /// Whether this incarnation (run) of the member is alive and has not announced that it leaves.
     pub(super) fn is_present(&self) -> bool {
         self.live && self.over_since.is_none()
     }
 
-    /// Whether a member's heartbeats continued in this gossip ring after they ended in the other one. The last heartbeats of a dead member
-    /// may arrive late through others, but all within a moment, so they do not count.
+    /// Whether a member's heartbeats continued in this gossip group after they ended in the other group, where its status is `other`. The
+    /// last heartbeats of a dead member may arrive late through other members, but all within a moment, so they do not count.
     pub(super) fn outlives(&self, other: &Self) -> bool {
         self.heard_at >= other.heard_at + HEARD_FOR && self.heard_at >= self.steady_since + LATE_FOR
     }

@@ -152,7 +152,8 @@ impl Roster {
         if self.twins.contains_key(&hash) { None } else { self.known.get(&hash) }
     }
 
-    /// Counts the member incarnations for which `is_new` holds, among those with a unique short gossip identifier.
+    /// Counts the known member incarnations (runs) for which `is_new` holds. Those whose id hash collides with that of an earlier one are
+    /// left out.
     pub(super) fn newcomers(&self, is_new: impl Fn(&RosterEntry) -> bool) -> usize {
         self.known.values().filter(|known| is_new(known)).count()
     }

@@ -69,7 +69,8 @@ pub(super) struct ViewBuilder {
     others: BTreeMap<Arc<str>, OtherRegionMember>,
     forgotten: ForgottenMembers,
     early_forgotten: EarlyForgotten,
-    /// Members that have announced on their link that they leave: the generation, and when.
+    /// The members that have announced on their peer link that they leave the cluster, each with its generation (run number) and the time
+    /// of the announcement.
     leaving_peers: BTreeMap<Arc<str>, (u64, Instant)>,
     /// The peers to which this node is connected, each with its region; `None` until they are set.
     linked: Option<BTreeMap<Arc<str>, Arc<str>>>,

@@ -95,12 +95,13 @@ pub struct AccountContext {
     pub live_nodes: usize,
     /// The fraction of the region's rate limit share for the nodes that are reachable: [`super::reachable_share`].
     pub reachable_share: f64,
-    /// The fraction of a rate limit for the nodes that this node knows, if it has restarted and has not found all its former peers again.
-    /// It caps the share of limits with `partitioned = "keep"`.
+    /// Set if this node has restarted and has not found all its former peers again: the fraction of a rate limit that belongs to the nodes
+    /// that it has found. It caps their share of limits with `partitioned = "keep"`.
     pub share_beside_missed: Option<f64>,
     /// How many starts of nodes in other regions this node has seen.
     pub other_region_starts: u64,
-    /// Nodes of reachable regions that are gone without having left, plus nodes of this region that have just started.
+    /// The number of nodes whose rate limit usage may be unreported: those in reachable regions that stopped responding without announcing
+    /// it, and those of this region that have just started.
     pub lost_nodes: usize,
 }
 
@@ -567,7 +568,8 @@ impl Account {
         self.nodes.iter().map(|(id, node)| (*id, lease(node))).collect()
     }
 
-    /// The part, from 0 to 1, of an unreachable region's share that is still reserved for it.
+    /// Returns the fraction, from 0 to 1, of a region's share of the rate limit that is still reserved for it, if it has been unreachable
+    /// `since` that time.
     fn share_left(&self, since: Instant, now: Instant) -> f64 {
         if self.terms.partitioned == PartitionPolicy::Keep { 1.0 } else { share_left_after(now.saturating_duration_since(since)) }
     }

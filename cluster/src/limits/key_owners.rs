@@ -31,19 +31,19 @@ pub struct KeyOwners {
     /// A cache of the nodes that hold quota accounts, by hash slot.
     quota_holders: BTreeMap<usize, Vec<LimitNode>>,
     generations: BTreeMap<Arc<str>, u64>,
-    /// How many starts of members of other regions this node has seen, and how many members of reachable regions are
-    /// gone.
+    /// How many starts of members of other regions this node has seen, and (next field) how many members of reachable regions have stopped
+    /// responding.
     other_region_starts: u64,
     gone_nodes: usize,
     /// When members of this region have recently started.
     recent_starts: Vec<Instant>,
-    /// The number of live members of this region, the number of its members that have not left, and when the last of the gone ones was
-    /// lost.
+    /// The number of live members of this region. The next two fields are the number of its members that have not left on purpose, and when
+    /// a member last stopped responding.
     seen: usize,
     known: usize,
     lost: Option<Instant>,
-    /// How many other nodes this node remembers from its previous run, and since when it waits for them; `None` once it
-    /// has seen any.
+    /// How many other nodes this node remembers from its previous run, and since when it has waited to hear from them; `None` once it has
+    /// seen any other node.
     remembered_nodes: Option<(usize, Instant)>,
     is_linked: bool,
     missed: MissedNodes,
@@ -55,7 +55,7 @@ pub struct KeyOwners {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MissedNodes {
     pub in_region: usize,
-    /// The number of regions of which no member has been heard of.
+    /// The number of regions that this node knew before its restart, and of which it has not heard of any member since.
     pub regions: usize,
 }
 
@@ -114,13 +114,13 @@ impl KeyOwners {
         }
     }
 
-    /// Sets how many other nodes the cluster had before this node restarted. While this node expects to see one of them, it takes only its
-    /// share of each limit, so that a restart does not double the limit. After that they count as down.
+    /// Sets how many other nodes the cluster had before this node restarted. During the few seconds in which it waits to see one of them,
+    /// it takes only its own share of each limit, so that a restart does not double the limit. After that wait they count as down.
     pub fn with_remembered_nodes(self, others: usize, now: Instant) -> Self {
         Self { remembered_nodes: (others > 0).then_some((others, now)), ..self }
     }
 
-    /// Sets whether this node has a link to any other.
+    /// Sets whether this node has a peer link to any other node.
     pub fn set_linked(&mut self, is_linked: bool) {
         self.is_linked = is_linked;
     }

@@ -18,7 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A flag in the `limit` field of a report: the concurrency limit is exact.
+/// A flag in the `limit` field of a node's usage report: the concurrency limit is exact, so each node uses only the slots granted to it.
 pub const EXACT: u32 = 1 << 31;
 
 /// The usage reports and slot grants of a concurrency limit are repeated at this interval, so that lost ones do no harm.
@@ -57,7 +57,7 @@ pub struct PlaceAccount {
     claims: BTreeMap<u64, NodeClaim>,
     opened_at: Instant,
     decided_at: Instant,
-    /// The recently admitted and refused requests at all nodes, as decaying counts.
+    /// Decaying counts of the requests that all nodes have recently admitted and (next field) refused for this concurrency limit key.
     admitted: f64,
     refused: f64,
     /// The requests beyond the concurrency limit, integrated over time in seconds.
@@ -102,8 +102,8 @@ impl PlaceAccount {
         }
     }
 
-    /// Records a node's report of its requests in flight. `room` is how many more claims of nodes may be stored. Without room, the report
-    /// of a further node is ignored.
+    /// Records a node's report of its requests in flight for this concurrency limit key. `room` is how many more per-node entries may be
+    /// stored. If it is zero, the report of a node that has no entry yet is ignored.
     pub fn record(&mut self, node: u64, report: PlaceReport, room: &mut usize, now: Instant) {
         let Some(claim) = claim_of(&mut self.claims, node, room) else { return };
         let is_inherited = report.grant.is_divided && (report.grant.number == 0 || claim.granted_at.is_none());
@@ -158,7 +158,7 @@ impl PlaceAccount {
             .collect()
     }
 
-    /// Requests in flight at all nodes.
+    /// Returns the number of requests in flight for this concurrency limit key, summed over the reports of all nodes.
     pub fn held(&self) -> u64 {
         self.sum(|claim| claim.report.held)
     }
@@ -300,8 +300,8 @@ fn open_share(limit: u32, held_elsewhere: u64) -> u32 {
     if share < u64::from(limit) { share as u32 } else { UNRESTRICTED }
 }
 
-/// Distributes `places` slots over `shares`. Raises the lowest shares first, each up to its `most`, and among equal ones those that come
-/// first in `order`. Returns the slots that are left.
+/// Distributes `places` slots of a concurrency limit over the nodes' `shares`. Raises the lowest shares first, each up to its `most`, and
+/// among equal ones those that come first in `order`. Returns the slots that are left.
 fn fill_evenly(shares: &mut [u32], order: &[usize], places: u64, most: impl Fn(usize) -> u32) -> u64 {
     let raise = |shares: &[u32], at: usize, level: u32| level.min(most(at)).saturating_sub(shares[at]);
     let cost = |shares: &[u32], level: u32| order.iter().map(|at| u64::from(raise(shares, *at, level))).sum::<u64>();

@@ -23,7 +23,7 @@ pub fn owner<'a>(slot: usize, members: impl IntoIterator<Item = &'a str>) -> Opt
     scored.max().map(|(.., at)| at)
 }
 
-/// The identifier of a member in quota accounts.
+/// Returns the id under which a cluster member's quota usage is counted: a hash of its name.
 pub fn member_id(name: &str) -> u64 {
     stable_hash(&[name.as_bytes()])
 }

@@ -12,7 +12,8 @@
 use super::{LimitKey, small_map::SmallMap};
 use std::{collections::BTreeMap, time::Duration};
 
-/// The maximum number of quota accounts in one shard. Nodes count further keys by themselves.
+/// The maximum number of quota keys in one shard (group of keys) whose usage is counted for the whole cluster. For further keys, each node
+/// counts only its own usage.
 pub const QUOTA_ACCOUNTS_MAX: usize = 4_096;
 
 /// A window of a quota for one key: the seconds from 1970 to its beginning, and the time of the last reset within it.
@@ -20,8 +21,9 @@ pub const QUOTA_ACCOUNTS_MAX: usize = 4_096;
 pub struct WindowStart(pub u64);
 
 impl WindowStart {
-    /// The low bits of a window start: 31 bits hold the length of the longest window in units of two milliseconds. The bits above them hold
-    /// the seconds from 1970 until 2242.
+    /// The number of low bits of a `WindowStart` that hold the time from the beginning of the quota window to its last reset, in units of
+    /// two milliseconds. 31 bits are enough for the longest window. The bits above them hold the window's beginning in seconds since 1970,
+    /// which is enough until the year 2242.
     const STARTS_BITS: u32 = 31;
 
     pub fn new(begins: u64) -> Self {
@@ -128,7 +130,8 @@ impl QuotaAccount {
         unconfirmed.map(|(_, member)| MemberUsage { member: *member, used: self.used_by(*member) })
     }
 
-    /// Notes that the holder `from` has confirmed a member's usage, so that it is not sent there again.
+    /// Notes that the node `from`, which stores a copy of this quota's usage, has confirmed a member's count, so that it is not sent there
+    /// again.
     pub fn confirm(&mut self, from: u64, window_start: WindowStart, usage: MemberUsage) {
         if window_start == self.window_start && usage.used >= self.used_by(usage.member) {
             self.unconfirmed.retain(|pair| *pair != (from, usage.member));

@@ -11,8 +11,8 @@ pub struct ConnectionLimits {
     pub handshaking: usize,
     /// The limit on peer connections from one address that have not been authenticated yet.
     pub handshaking_per_address: usize,
-    /// The limits on connections without a certificate, which may only enrol. The limit per address keeps one address from taking all
-    /// slots.
+    /// The limits on peer connections without a certificate, which may only request one (enrol): in total, and (next field) per address, so
+    /// that one address cannot take all slots.
     pub anonymous: usize,
     pub anonymous_per_address: usize,
     /// The limit on connections with a certificate but without a link, for each node name.

@@ -48,7 +48,7 @@ const HEAD_START: Duration = Duration::from_millis(300);
 /// How often to check for links that are no longer wanted.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The time limit for a request for a certificate, which may have to be forwarded.
+/// The time limit for a node's request for its certificate. The peer that receives the request may have to forward it.
 const ENROL: Duration = Duration::from_secs(20);
 
 const HANGS_UP: &str = "it closed the connection without a response: it is busy, or is not a node of a cluster";
@@ -278,7 +278,7 @@ fn advance(backoff: &mut Backoff, ended: &LinkOutcome) {
     }
 }
 
-/// Waits for this time, or until `still` is no longer true.
+/// Waits for the time `wait`, or until `still` no longer holds for the set of wanted peer links.
 async fn rest(wanted: &mut watch::Receiver<WantedLinks>, wait: Duration, still: impl Fn(&WantedLinks) -> bool) {
     tokio::select! {
         biased;
@@ -427,7 +427,7 @@ async fn request_certificate(
     check_enrol_reply(answered.map(tonic::Response::into_inner).map_err(|status| failed(&status, handle))?)
 }
 
-/// Turns a refusal in the reply into an error with a printable message.
+/// Turns a refusal in the reply to a request for a node certificate into an error, whose message is safe to print.
 pub(super) fn check_enrol_reply(mut reply: EnrolReply) -> Result<EnrolReply, PeerCallError> {
     match reply.refusal.take() {
         Some(no) => Err(PeerCallError::Refused(refusal(no.reason(), no.message))),

@@ -13,7 +13,7 @@ mod tests;
 /// The maximum length of the name of a node, a region or a zone: that of a DNS label.
 pub const NAME_MAX: usize = 63;
 
-/// A peer whose hello was accepted.
+/// What a peer has said about itself in the handshake of a link, once this node has accepted that handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerInfo {
     pub node: Arc<str>,
@@ -39,7 +39,7 @@ pub struct LinkRefusal {
     pub message: String,
 }
 
-/// The maximum number of members that a hello introduces.
+/// The maximum number of addresses of other members that a hello (handshake frame) gives the peer to dial.
 pub(super) const INTRODUCED_MAX: usize = 3;
 
 /// Builds the hello, the first frame of a link, for the peer `them`. `dial` is 0 if the peer has dialed.
@@ -66,7 +66,7 @@ pub(super) fn introducing(hello: Hello, members: &[SocketAddr]) -> Hello {
     Hello { introduced: introduced.join(" "), ..hello }
 }
 
-/// The members that a hello introduces, without addresses that cannot be dialed.
+/// Returns the addresses of other members that a peer's hello (handshake frame) offers for dialing, except those that cannot be dialed.
 pub(super) fn introduced(hello: &Hello) -> impl Iterator<Item = SocketAddr> + '_ {
     hello.introduced.split(' ').take(INTRODUCED_MAX).filter_map(|address| address.parse().ok()).filter(reachable)
 }
@@ -81,7 +81,8 @@ pub fn is_name(name: &str) -> bool {
     name.len() <= NAME_MAX && name.split('.').all(label)
 }
 
-/// The fingerprint of the secrets with which the hello was made, if this node holds them.
+/// Returns the fingerprint of the cluster secrets that the peer `them` proves to use in its hello (handshake frame); `None` if this node
+/// does not hold those secrets.
 pub(super) fn matching_fingerprint(me: &LocalPeer, them: &str, hello: &Hello) -> Option<KeyringFingerprint> {
     std::iter::once(&me.keyring_fingerprint)
         .chain(&me.accepted_fingerprints)

@@ -30,10 +30,10 @@ struct ClockSample {
     offset: i64,
 }
 
-/// How long a link may be silent.
+/// How long a peer link may receive no frame before the peer counts as silent, and before the link is closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SilenceTimeouts {
-    /// After this time the peer counts as silent, and nothing should wait for it.
+    /// After this time without a frame from the peer, it counts as silent, and nothing should wait for its replies.
     pub silent: Duration,
     /// After this time without a frame from the peer, the link is closed.
     pub dead: Duration,
@@ -145,8 +145,8 @@ mod tests {
         UNIX_EPOCH + ms(unix_ms)
     }
 
-    /// Exchanges beats between two clocks. Each round has the delay of both directions in milliseconds; the second wall
-    /// clock is ahead by `ahead_ms`.
+    /// Exchanges heartbeats between the clocks at both ends of a peer link, and returns the first clock. Each round gives the delays there
+    /// and back in milliseconds. The second end's wall clock is ahead by `ahead_ms`.
     fn exchange(rounds: &[(u64, u64)], ahead_ms: u64) -> LinkClock {
         let start = Instant::now();
         let (mut near, mut far) = (LinkClock::new(start), LinkClock::new(start + ms(77)));

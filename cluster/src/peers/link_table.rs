@@ -29,7 +29,7 @@ pub(super) struct LinkCandidate {
     pub peer: Arc<PeerInfo>,
     /// Whether this node dialed the link; otherwise the peer did.
     pub dialed_by_us: bool,
-    /// The number that the dialing side has given its attempt to dial.
+    /// The sequence number that the dialing node gave this connection attempt. If two links are otherwise equal, the higher number wins.
     pub dial: u64,
 }
 

@@ -7,11 +7,12 @@ use limit_message_queue::LimitMessageQueue;
 use proto::frame::{self, Frame, Ring};
 use std::collections::VecDeque;
 
-/// The maximum number of control frames, which are rare and must not be dropped.
+/// The maximum number of control frames queued for one peer. They are rare, and a queued one must not be dropped.
 pub(super) const CONTROL_MAX: usize = 64;
 
-/// The maximum number and length of queued gossip frames for each ring, and of queued records, load, places, purges and bans. Older ones are dropped:
-/// their content is outdated or will be requested again.
+/// The maximum number of frames and (next constant) of bytes in each of a peer's queues for gossip, records, load, concurrency slots,
+/// purges and bans. Each gossip group has its own queue. The oldest frames are dropped: their content is outdated or will be requested
+/// again.
 pub(super) const GOSSIP_MAX: usize = 16;
 pub(super) const GOSSIP_BYTES_MAX: usize = 512 << 10;
 
@@ -26,7 +27,7 @@ pub(super) struct Outbox {
     bans: FrameQueue,
     records: FrameQueue,
     gossip: [FrameQueue; Ring::ALL.len()],
-    /// The index of the gossip ring whose frame was taken last. The rings take turns.
+    /// The index of the gossip group whose frame was sent to the peer last. The groups take turns.
     turn: usize,
     ending: bool,
 }
@@ -53,7 +54,7 @@ pub(super) enum NextFrame {
     /// The next frame to send is a heartbeat. It is created at the moment of sending, because it contains the time.
     Beat,
     Nothing,
-    /// No frame will follow.
+    /// The peer link is ending, and there will be no more frames to send.
     End,
 }
 

@@ -29,15 +29,15 @@ impl ReceiveLimiter {
     }
 }
 
-/// A rate limiter whose state is the time up to which the rate has been used. It may be ahead of the clock by
-/// [`BURST`].
+/// A rate limiter that stores the time until which its rate is used up. That time may be ahead of the clock by [`BURST`] before anything
+/// has to wait.
 #[derive(Clone, Debug)]
 struct RateBucket {
     each: Duration,
     paid_until: Instant,
 }
 
-/// The length of a burst, as a time at the full rate.
+/// The burst that a peer may send at once: as many frames and bytes as the receive limits allow in this time.
 const BURST: Duration = Duration::from_secs(1);
 
 impl RateBucket {

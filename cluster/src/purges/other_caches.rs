@@ -12,21 +12,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The maximum number of hops that the digest of a member's cached routes travels: within a region, to another region, and within that one.
+/// The maximum number of hops over which the hash of a member's set of routes with a cache is forwarded: within its region, to another
+/// region, and within that one.
 const HOPS_MAX: u64 = 3;
 
-/// The maximum number of digests of cached routes that a node sends to a peer. Two different ones already show that one differs from any
-/// node's own.
+/// The maximum number of hashes that a node sends to a peer, each for some member's set of routes with a cache. Two different hashes are
+/// enough to show any node that some member caches other routes than it does.
 const TOLD_MAX: usize = 4;
 
-/// How long the digests of cached routes that a peer has sent still count after it falls silent.
+/// How long a peer's report of which routes the members cache, sent as hashes, stays in use after the peer falls silent.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
 
-/// The digests of cached routes that each peer has sent, and when it sent them.
+/// Which routes have a cache on other cluster members: for each peer, the hashes of such route sets that it has sent, and when it sent
+/// them.
 #[derive(Default)]
 pub struct OtherCaches(BTreeMap<Arc<str>, (Vec<Digest>, Instant)>);
 
-/// A digest of a member's cached routes: the number of nodes that have passed it on, and its value.
+/// Identifies the set of routes that have a cache on some member: the number of nodes that have forwarded the set's hash, and that hash.
 type Digest = (u64, u64);
 
 impl OtherCaches {
@@ -39,8 +41,8 @@ impl OtherCaches {
         self.0.retain(|_, (_, heard)| now < *heard + REMEMBERED_FOR);
     }
 
-    /// Returns the digests of cached routes that this node sends to its peers, as pairs of hop count and digest. `own` is 0 if this node
-    /// has no cache.
+    /// Returns the hashes of the members' sets of routes with a cache, to send to peers, each as a pair of hop count and hash. `own` is
+    /// this node's hash, or 0 if it has no cache.
     pub fn told(&self, own: u64) -> Vec<(u64, u64)> {
         let heard = self.digests().map(|(hops, digest)| (hops + 1, digest));
         let mut told: Vec<_> = heard.chain([(0, own)]).filter(|(hops, digest)| *hops < HOPS_MAX && *digest != 0).collect();

@@ -86,7 +86,7 @@ pub struct RecordEnd {
     pub author: Arc<str>,
 }
 
-/// An edit that was replaced by a concurrent one, whose author did not know it.
+/// An edit of a replicated record that was overwritten by a concurrent edit, whose author did not know of it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LostEdit {
     pub id: RecordId,

@@ -57,7 +57,7 @@ pub struct Backup {
     /// The documents of the configuration with their history: [`DOCUMENTS_FILE`].
     #[prost(btree_map = "string, bytes", tag = "3")]
     documents: StoredRecords,
-    /// Other files by their paths in the `state_dir`, each a directory and a name: those of usage and of queues.
+    /// The files with usage statistics and queued messages, by their paths in the `state_dir`. Each path is a directory and a file name.
     #[prost(btree_map = "string, bytes", tag = "4")]
     pub files: StoredRecords,
 }

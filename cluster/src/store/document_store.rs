@@ -8,7 +8,8 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 /// The name of the file in `[node] state_dir` that holds the documents of the configuration.
 pub const DOCUMENTS_FILE: &str = "documents.redb";
 
-/// How many times to try while a backup reads the file. Each attempt waits for a while by itself.
+/// How many times to try to access the file of configuration documents while a backup reads it. Each attempt itself waits a while for the
+/// lock.
 const TRIES: usize = 20;
 
 /// The file in which a node stores the documents of the configuration. Every call may block.

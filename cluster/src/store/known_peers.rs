@@ -17,7 +17,7 @@ pub struct KnownPeer {
     pub zone: Arc<str>,
     /// When the peer was last seen, in milliseconds since 1970.
     pub seen: u64,
-    /// The peer's generation when it was last seen; 0 if an earlier release has stored the peer.
+    /// The peer's generation (the number of its run) when it was last seen; 0 if an earlier release of shoal has stored the peer.
     #[serde(default)]
     pub generation: u64,
     /// Whether the cluster no longer lists the peer. Its address is still worth dialing.

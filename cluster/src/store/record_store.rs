@@ -55,7 +55,7 @@ impl RecordStore {
         Ok(extras)
     }
 
-    /// Loads the content of a store. See [`RecordStore::open`].
+    /// Reads the replicated records from a key-value store and passes each to `take`, as [`RecordStore::open`] does for a file.
     pub fn from_store(store: Box<dyn KeyValueStore>, mut take: impl FnMut(Record)) -> (Self, LoadedExtras) {
         let mut extras = LoadedExtras::default();
         let mut read = || store.each(&mut |name, encoded| extras.read(name, encoded, &mut take));

@@ -38,7 +38,7 @@ const CACHE: usize = 1 << 20;
 /// gaps.
 const FILE_MAX: u64 = 2 << 30;
 
-/// The number of bytes to read at once.
+/// The number of bytes that are read at once when the database file is copied into memory.
 const PART: usize = 1 << 20;
 
 /// An open file and its length.
@@ -85,8 +85,8 @@ impl RedbFile {
         }
     }
 
-    /// Closes a database separately from its use: after a panic redb may panic again here, and a second panic during
-    /// unwinding would end the process.
+    /// Drops a redb database and catches a panic. This is separate from using the database: after a panic redb may panic again on drop, and
+    /// a second panic during unwinding would end the process.
     fn close(&self, open: impl Sized) -> Result<(), StoreError> {
         self.catch_panic(|| {
             drop(open);
@@ -275,7 +275,7 @@ impl OpenDatabase {
         Ok(())
     }
 
-    /// Locks the file again. Returns `false` if it has changed meanwhile.
+    /// Locks the database file again after it was unlocked for other processes. Returns `false` if the file has changed meanwhile.
     fn take_back(&mut self) -> io::Result<bool> {
         if !self.file.0.file.lock()? {
             return Ok(false);

@@ -50,7 +50,8 @@ mod tests {
     use crate::member::{Member, MemberInfo, MemberLiveness, MemberSource, MemberState, RegionView};
     use std::{collections::BTreeMap, time::Instant};
 
-    /// Members are written as `region/name`, with a `-` in front if they are gone.
+    /// Builds node `me`'s view of a cluster for tests. `members` are separated by spaces and written as `region/name`, with a `-` in front
+    /// if they are gone.
     fn view(me: &str, members: &str) -> ClusterView {
         let mut view = ClusterView {
             version: 1,

@@ -20,7 +20,8 @@ const OTHER_METADATA: [IpAddr; 9] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xa9fe, 0xa9fe, 0, 0, 0, 0, 1)),
 ];
 
-/// Names of metadata services. They count as [`METADATA`]. A bare `metadata` may be any service, and is judged by what it resolves to.
+/// The host names of cloud metadata services, which are treated like the address [`METADATA`]. A bare `metadata` may be any service, and is
+/// judged by what it resolves to.
 const METADATA_NAMES: [&str; 6] = [
     "metadata.google.internal",
     "metadata.goog",
@@ -30,7 +31,7 @@ const METADATA_NAMES: [&str; 6] = [
     "api.metadata.cloud.ibm.com",
 ];
 
-/// An entry of `addresses`: a network, or an address with or without a port.
+/// An entry of `addresses` in `[[config.allow]]`, which configuration documents may reach: a network, or an address with or without a port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct AllowedAddress {
     network: IpNet,

@@ -128,7 +128,8 @@ impl Latest {
     }
 
     /// Returns the configuration documents that every incremental update checks: the changed ones, `main`, and those that affect all
-    /// others. For CORS and for pods, one unchanged document stands for all others.
+    /// others. It adds one unchanged document with `cors` and one with a service of Kubernetes pods, because the checks only ask whether
+    /// any exists.
     fn always_near(&self, changed: &Names) -> Names {
         let samples = [Link::HasCors, Link::HasPods].map(|link| self.with(&link).find(|name| !changed.contains(*name)));
         let lacking_cors = self.whole.problems.iter().filter(|it| it.code == codes::NO_CORS).filter_map(|it| it.place.document());
@@ -136,8 +137,8 @@ impl Latest {
         changed.iter().chain(self.with(&Link::ConcernsAll)).chain(samples.into_iter().flatten()).cloned().chain(named).collect()
     }
 
-    /// Adds to `near` the documents to check together with the changed ones, as those are in `version`: they share a name or a route path
-    /// with them. Returns `None` if all documents have to be checked.
+    /// Adds to `near` the configuration documents that share a service or limit name or a route path with the `changed` ones, as those are
+    /// in `version`. Those that use their definitions are also added to `dependents`. Returns `None` if all documents have to be checked.
     fn add_neighbours(&self, version: &Assembled, changed: &Names, near: &mut Names, dependents: &mut Names) -> Option<()> {
         for name in changed {
             for link in version.links(name) {
@@ -163,7 +164,8 @@ impl Latest {
         Some(())
     }
 
-    /// Whether an unchanged document has a route with the same id as `route`, or numbers its own route ids from the same base.
+    /// Whether a configuration document that is not in `changed` has a route whose id may clash with that of `route`: the same id, or one
+    /// made by appending a number to the same base, as in `base-2`.
     fn shares_id(&self, route: &Route, changed: &Names) -> bool {
         let id = route.id.as_str();
         let is_other = |document: &str| !changed.contains(document);

@@ -20,15 +20,16 @@ use std::{
 pub struct Fallbacks<'a> {
     /// The configuration that the node serves now.
     pub served: &'a GatewayConfig,
-    /// Configuration documents of which the node could not prepare a part, with the reason. A document that is listed twice has also failed
-    /// in the previous version to which it fell back.
+    /// The configuration documents that passed the checks, but of which the node could not start some part, each with the error. A document
+    /// that is listed twice has also failed in the previous version to which it fell back.
     pub unprepared: &'a [(Arc<str>, String)],
     /// The documents that are being changed, sorted by name. An error in one of them is an error of the whole configuration.
     pub changed: &'a [Arc<str>],
 }
 
 impl HeldDocuments {
-    /// Makes a document fall back by one step: to its served version if it has one (kept), and otherwise to answering 503 (closed).
+    /// Makes a configuration document with an error fall back by one step: to the version that the node serves now, if there is one, and
+    /// otherwise, or on a second call, to answering 503.
     pub(super) fn lower(&mut self, document: &str, why: String, served: &GatewayConfig) {
         let can_be_kept = served.carried.content(document).is_some() && !served.held.is(document, HeldState::Closed);
         let first = HeldDocument { state: if can_be_kept { HeldState::Kept } else { HeldState::Closed }, why };

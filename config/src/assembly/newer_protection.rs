@@ -9,7 +9,8 @@ use std::{
     sync::Arc,
 };
 
-/// A configuration that was read without secrets, and the documents in which a value that may protect a route had to be guessed.
+/// A configuration that was read without secrets, to compare its access restrictions with another's. `guessed` has the documents that need
+/// a value from the node which was not available, so that their restrictions are uncertain.
 pub(super) struct Outline {
     pub(super) gateway: GatewayConfig,
     pub(super) guessed: BTreeSet<Arc<str>>,
@@ -43,7 +44,8 @@ impl NewerProtection {
         Self { outdated, unknown, current: Some(current.gateway), covered }
     }
 
-    /// Whether all requests have to be refused, because the node cannot tell what the outdated document `main` protects.
+    /// Whether all requests have to be refused, because the node serves an outdated version of the configuration document `main` and cannot
+    /// tell whether the current version restricts access more.
     pub fn closes_all(&self) -> bool {
         self.unknown.contains(MAIN_DOCUMENT)
     }

@@ -12,7 +12,8 @@ pub(super) const FORMAT_START: &str = "pattern ";
 /// The backtracking limits of the regex engine: for the first attempt to match, and for further ones.
 const STEPS: [usize; 3] = [32, 1024, 16_384];
 
-/// The limit on matching work for one value, in bytes that are examined. The first attempt on a short string is free.
+/// The limit on the work of backtracking regexes while one value is validated against a schema, in bytes that are examined. The first
+/// attempt to match a short string is not counted.
 const WORK_MAX: usize = 1 << 25;
 
 thread_local! {
@@ -21,7 +22,7 @@ thread_local! {
 
 pub(super) struct LookingPattern(Vec<Validator>);
 
-/// Resets this thread's budget of matching work. Must be called before each value is validated.
+/// Resets this thread's work budget for backtracking regexes. Must be called before each value is validated against a schema.
 pub(super) fn renew_work() {
     WORK_LEFT.set(WORK_MAX);
 }
@@ -32,7 +33,7 @@ impl LookingPattern {
         STEPS.into_iter().map(|steps| options(steps).build(&json!({ "pattern": pattern })).ok()).collect::<Option<_>>().map(Self)
     }
 
-    /// Whether a string matches the pattern. A string that takes too much work does not match.
+    /// Whether a string matches this backtracking regex. If matching would exceed the work budget, the string counts as not matching.
     pub(super) fn fits(&self, text: &str) -> bool {
         let value = json!(text);
         let length = text.len().max(16);

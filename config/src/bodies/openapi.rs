@@ -32,10 +32,10 @@ const NAME_MAX: usize = 120;
 /// The settings by which an OpenAPI document is compiled.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct DocumentRules {
-    /// Whether form bodies, and patterns with lookaround or backreferences, are checked.
+    /// Whether OpenAPI validation also checks form bodies, and regex patterns with lookaround or backreferences.
     pub thorough: bool,
     pub formats: FormatRules,
-    /// The names of parameters that take several segments at the end of a path.
+    /// The names of OpenAPI path parameters that may span several segments, slashes included, at the end of a path.
     pub multi_segment: Vec<Arc<str>>,
 }
 
@@ -83,7 +83,7 @@ pub struct ApiBody {
     /// The schema by which the body is checked, if the body is JSON or there is a `form`.
     pub schema: Option<Arc<BodySchema>>,
     pub form: Option<ApiForm>,
-    /// Whether the body is a form that would be checked only with `thorough = true`.
+    /// Whether the request body is a form that OpenAPI validation would only check with the setting `thorough = true`.
     pub(crate) needs_thorough: bool,
 }
 
@@ -167,7 +167,8 @@ impl ApiOperation {
         })
     }
 
-    /// Returns the media types of the bodies whose content is not checked. Of a range such as `*/*`, only JSON content is checked.
+    /// Returns the media types of this operation's request bodies for which only the `Content-Type` is checked, not the content. Within a
+    /// range such as `*/*`, JSON content is still checked.
     pub fn checked_by_type(&self) -> impl Iterator<Item = &str> {
         let is_other = |body: &&ApiBody| body.form.is_none() && BodyFormat::of_media_type(&body.media_type) != Some(BodyFormat::Json);
         self.bodies.iter().filter(is_other).map(|body| &*body.media_type)

@@ -75,7 +75,8 @@ impl BodySchema {
         Ok(Self { validator: options.build(schema).map_err(|error| mistake(&error))?, source: source_text(schema.clone(), formats) })
     }
 
-    /// Returns the schema as one JSON string, whose references are pointers into itself. `$formats` says how strict its formats are.
+    /// Returns the schema as one JSON string, whose references are pointers into itself. Its extra key `$formats` says how strictly string
+    /// formats are checked.
     pub fn source(&self) -> &str {
         &self.source
     }

@@ -1,6 +1,7 @@
 //! Rewrites what JavaScript accepts in a `pattern` and the `regex` crate refuses or reads otherwise.
 
-/// Escapes a brace that begins no repetition and a hyphen beside a class such as `\w`, and takes the backslash from `\<` and `\>`.
+/// Rewrites a JavaScript regex for the `regex` crate. Escapes a brace that begins no repetition and a hyphen beside a class such as `\w`,
+/// and removes the backslash from `\<` and `\>`.
 pub(super) fn strict_pattern(pattern: &str) -> String {
     let is_class = |text: &str| matches!(text.as_bytes(), [b'\\', b'w' | b'W' | b'd' | b'D' | b's' | b'S', ..]);
     let (mut strict, mut is_in_brackets, mut rest, mut previous) = (String::new(), false, pattern, "");

@@ -39,8 +39,9 @@ impl NodeSections {
         self.config.source == ConfigOrigin::File
     }
 
-    /// Decides which of the node's resources documents may name. Must be called after the node's own files have been read, and before any
-    /// document. The resources in `served` that shared sections name are allowed, too.
+    /// Decides which of the node's resources, such as files and environment variables, configuration documents may name. Must be called
+    /// after the node's own files have been read, and before any document. `served` has the resources that those files name; the ones named
+    /// by shared sections, such as routes, are allowed too.
     pub(crate) fn set_allowances(&mut self, served: Vec<OwnResource>, r: &mut ConfigReader<'_>) {
         self.config.allowances = Arc::new(self.allowances(served, r));
         r.permissions.allowances = Arc::clone(&self.config.allowances);

@@ -134,7 +134,7 @@ fn template(table: &TemplateTable, is_for_response: bool, path: Option<&PathPatt
     BodyTemplate::compile(source, (content_type, format), path, is_for_response).map_err(report).ok()
 }
 
-/// Warns of keys for bodies on a route that has no service.
+/// Warns of settings that check or change bodies on a route that forwards to no service, where they have no effect.
 pub(super) fn check_without_service(route: &Route, table: &RouteTable, r: &mut ConfigReader<'_>) {
     if matches!(route.action, RouteAction::Forward(_)) {
         return;
@@ -149,7 +149,8 @@ pub(super) fn check_without_service(route: &Route, table: &RouteTable, r: &mut C
     }
 }
 
-/// Reports body changes of a version or an operation that cannot read what the template of its route writes.
+/// Reports an API version or an operation that changes the body after the route's own template, if it cannot read the format that the
+/// template writes.
 pub(super) fn check_order(steps: &[BodyStep], at: Span, r: &mut ConfigReader<'_>) {
     let is_unreadable = |pair: &[BodyStep]| match pair {
         [BodyStep::Template(first), BodyStep::Json(_)] => first.format != BodyFormat::Json,

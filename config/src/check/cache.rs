@@ -17,7 +17,7 @@ use std::{sync::Arc, time::Duration};
 
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The most entries of `tags` or `purge`.
+/// The maximum number of cache tags in a route's `cache.tags`, and in its `purge`.
 const TAGS_MAX: usize = 16;
 
 pub(super) fn node_cache(table: &NodeCacheTable, has_redis: bool, r: &mut ConfigReader<'_>) -> CacheConfig {

@@ -56,8 +56,8 @@ pub(super) fn cause(
     r.closed_at(at).or_else(|| r.closing.needed.clone()).or(main)
 }
 
-/// Builds the route that replaces a closed route, with the same match and limits. The node refuses its requests before it would send its
-/// 503 response.
+/// Builds a route with the same match and limits in place of one that depends on a configuration document that cannot be served. Its fixed
+/// 503 response is never sent, because the node rejects its requests earlier.
 pub(super) fn placeholder(remains: RouteRemains, document: Arc<str>, at: Span, r: &mut ConfigReader<'_>) -> Option<Arc<Route>> {
     let RouteRemains { id, matcher, limits, is_open } = remains;
     let Some(matcher) = matcher else {

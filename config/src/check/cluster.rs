@@ -11,10 +11,11 @@ use crate::{
 };
 use std::{net::SocketAddr, time::Duration};
 
-/// The minimum of `forget_after`. With a shorter time, a restart would count as a death.
+/// The minimum of `forget_after`, the time for which the cluster keeps listing an unresponsive node. With a shorter time, a node that only
+/// restarts would be removed.
 const FORGET_AFTER_MIN: Duration = Duration::from_secs(60);
 
-/// The maximum of `forget_after`: no member is remembered for longer.
+/// The maximum of `forget_after`, the time for which the cluster keeps listing an unresponsive node. No member is kept for longer.
 const FORGET_AFTER_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Checks `[cluster]` and returns its settings. Returns its listen address even if there is an error.

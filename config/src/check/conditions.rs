@@ -64,7 +64,8 @@ impl RouteInputs<'_> {
         }
     }
 
-    /// Returns the first of these `reads` whose input the route's requests never have, with a message and a hint for the operator.
+    /// Of the inputs that a condition reads (`reads`), returns the first that this route's requests never have, with a message and a hint
+    /// for the operator.
     pub(super) fn first_lacking<'e>(self, mut reads: impl Iterator<Item = &'e InputRead>) -> Option<(&'e InputRead, String, String)> {
         reads.find_map(|read| self.lacks(&read.input).map(|(message, help)| (read, message, help)))
     }

@@ -109,7 +109,8 @@ impl<T> Definitions<T> {
         self.index.get(name).map(|index| &self.all[*index])
     }
 
-    /// Marks a definition as used. The route that refers to it then also counts as naming the definition's headers.
+    /// Marks a definition, such as a service, as used by the route being built. The header names that the definition mentions are added to
+    /// those that the route may read or change.
     fn mark_used(&mut self, index: usize, r: &mut ConfigReader<'_>) {
         self.all[index].used = true;
         self.resolved.insert(index);

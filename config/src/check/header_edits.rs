@@ -106,8 +106,8 @@ pub(super) fn computed_value(
     ValueTemplate(vec![ValueTemplatePart::Computed(Arc::clone(&written.expression))])
 }
 
-/// Returns the template of a value with placeholders, `None` for a fixed value. Warns of text that looks like a placeholder and is none.
-/// The warning does not quote a secret.
+/// Parses the value of a header or query edit, and returns its template if it has placeholders; `None` for a fixed value. Warns of text
+/// that looks like a placeholder but is not one. The warning does not quote a secret.
 pub(super) fn value_template(
     text: &str,
     at: Span,

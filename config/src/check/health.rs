@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 /// Maximum time that an endpoint can be ejected before it is tested again. The shared state of an endpoint has no room for more.
 const OUT_MAX: Duration = Duration::from_secs(3_600);
 
-/// Minimum interval of probes.
+/// The minimum interval between active health checks of an endpoint.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 pub(super) fn health(table: &Spanned<HealthTable>, r: &mut ConfigReader<'_>) -> Option<HealthPolicy> {

@@ -15,7 +15,8 @@ use crate::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// Default time that a request waits for a strict decision: several times the usual round trip.
+/// How long a request waits by default for a strict limit's decision, which the node that owns the key in the region makes: several times
+/// the usual round trip.
 const WAIT_REGION: Duration = Duration::from_millis(5);
 const WAIT_CLUSTER: Duration = Duration::from_millis(300);
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -205,7 +206,7 @@ fn strict(
     Some(StrictMode { within: within.value, wait: wait.map_or(usual, |wait| wait.value) })
 }
 
-/// Reports a time that is too long for a request to wait for a decision. Returns whether it is allowed.
+/// Checks how long a request may wait for a limit. Reports a time above `WAIT_MAX`, and returns whether the time is allowed.
 pub(super) fn is_wait_allowed(wait: &Spanned<Duration>, r: &mut ConfigReader<'_>) -> bool {
     let allowed = wait.value <= WAIT_MAX;
     if !allowed {
@@ -214,7 +215,8 @@ pub(super) fn is_wait_allowed(wait: &Spanned<Duration>, r: &mut ConfigReader<'_>
     allowed
 }
 
-/// Checks `partitioned` of a limit: `deny` needs `strict`. `is_strict` says whether the limit has `strict`, with or without effect.
+/// Checks a limit's `partitioned`, its policy during a network partition: `deny` needs `strict`. `is_strict` says whether the limit sets
+/// `strict`, even where that has no effect.
 fn partitioned(written: Spanned<PartitionPolicy>, is_strict: bool, r: &mut ConfigReader<'_>) -> PartitionPolicy {
     if written.value == PartitionPolicy::Deny && !is_strict {
         let message = "`deny` is for strict limits only";
@@ -246,7 +248,7 @@ fn burst(rate: Rate) -> u64 {
     if rate.per >= WHOLE_FROM { rate.count.clamp(1, crate::pattern::BURST_MAX) } else { one_second_of(rate) }
 }
 
-/// Returns the burst that one second of a rate makes, which is at least 1.
+/// Returns the number of requests that a rate allows in one second, for use as a burst. It is at least 1.
 pub(super) fn one_second_of(rate: Rate) -> u64 {
     let second = u128::from(rate.count) * 1_000_000_000 / rate.per.as_nanos();
     u64::try_from(second).unwrap_or(u64::MAX).clamp(1, crate::pattern::BURST_MAX)

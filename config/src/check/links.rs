@@ -9,14 +9,16 @@ pub(crate) enum Link {
     /// The document defines a service or a limit of this name.
     Defines(Arc<str>),
     Uses(Arc<str>),
-    /// The configuration document has a route whose id is this string with a number appended.
+    /// The configuration document has a route whose derived id is this string with a number appended, because another route has the plain
+    /// id.
     Numbers(Arc<str>),
-    /// The document has a route with `cors`, which ends the warning that all other routes lack it.
+    /// The configuration document has a route with `cors`. One such route suppresses the warning about missing CORS settings for all
+    /// routes.
     HasCors,
-    /// The document has a service with pods, which needs `[kubernetes]`.
+    /// The configuration document has a service whose endpoints are Kubernetes pods, which needs `[kubernetes]`.
     HasPods,
-    /// The configuration document has something that is checked against all routes or all of its kind, or that is listed once for the whole
-    /// configuration.
+    /// A change of the configuration document requires checking all documents. It has something that is compared with all routes or all
+    /// definitions of its kind, or that the configuration keeps in one global list, such as an auth provider or a queue.
     ConcernsAll,
     /// The configuration document has a service that leads back to this gateway, and so perhaps to any route.
     MayLoop,
@@ -57,7 +59,7 @@ impl Part {
 }
 
 /// Whether a route has to be checked against all others: it redirects to https, has a route for the status of its queued messages, or has
-/// operations whose requests any route may take.
+/// OpenAPI operations with settings of their own, whose requests any other route might match first.
 fn concerns_all(route: &Route) -> bool {
     route.matcher.http_only_hosts.is_some()
         || route.enqueue.as_ref().is_some_and(|enqueue| enqueue.status_path.is_some())

@@ -133,8 +133,8 @@ fn broken_by_route(LockedKey(key): LockedKey, route: &mut RouteTable, defaults: 
     }
 }
 
-/// Returns where an operation overrides a locked default, if it does. Its limits and networks never do: they only add to those of its
-/// route.
+/// Returns the location at which an API operation overrides a locked key of `[defaults]`, if it does. Its limits and networks never count
+/// as overriding: they only add to those of its route.
 fn broken_by_operation(LockedKey(key): LockedKey, operation: &OperationTable, defaults: &DefaultsTable) -> Option<Span> {
     fn at<T>(written: &Option<Spanned<T>>) -> Option<Span> {
         written.as_ref().map(|it| it.at)
@@ -154,7 +154,8 @@ fn broken_by_operation(LockedKey(key): LockedKey, operation: &OperationTable, de
     }
 }
 
-/// Puts the entries of a locked list in front of a route's own list. A list that the route does not write gets the default anyway.
+/// Puts the entries of a list that `[defaults]` locks in front of the route's own list. Does nothing if the route does not set the list
+/// (`is_written`), because it then gets the default anyway.
 fn add_to<T: Clone + PartialEq>(own: &mut SpannedList<T>, locked: Option<&SpannedList<T>>, is_written: bool) {
     let locked = if is_written { locked.map_or(&[][..], |list| list) } else { &[] };
     own.retain(|entry| locked.iter().all(|other| other.value != entry.value));

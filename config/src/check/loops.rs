@@ -15,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-/// The maximum number of hops through this gateway that a sample request is followed for.
+/// The maximum number of passes through this gateway for which the loop check follows a sample request.
 const HOPS_MAX: usize = 8;
 
 pub(super) fn report(
@@ -153,8 +153,8 @@ impl SampleRequest {
         })
     }
 
-    /// Changes the sample request as forwarding by this route and service would. Returns `None` if the changes depend on more than the
-    /// file.
+    /// Changes the loop check's sample request as forwarding it by this route to this service would. Returns `None` if the result cannot be
+    /// predicted from the configuration, as when the route rewrites the path or edits headers.
     fn apply_forward(&mut self, route: &Route, service: &ServiceConfig) -> Option<()> {
         let rewrite = &route.request;
         if rewrite.path.is_some() || !rewrite.headers.is_empty() || rewrite.has_query_edits() {

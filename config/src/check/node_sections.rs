@@ -42,7 +42,8 @@ pub(crate) struct NodeSections {
 
 /// Where the auth providers that `[[admin.operators]]` names are defined.
 pub(super) enum Operators {
-    /// The operators use the same providers as routes, which have not been checked yet.
+    /// The admin API's operators use the same auth providers as routes. Their tables are still unchecked, because those providers are
+    /// checked later.
     Shared(SpannedList<OperatorTable>),
     /// The admin API's operators have auth providers apart from those of configuration documents, so that no document can lock operators
     /// out or make new ones.
@@ -123,7 +124,7 @@ impl NodeSections {
     }
 }
 
-/// Takes one section out of each file that has it.
+/// Removes one section from each parsed configuration file that has it, and returns these sections.
 fn take<T>(roots: &mut [Root], section: impl FnMut(&mut Root) -> Option<T>) -> Vec<T> {
     roots.iter_mut().filter_map(section).collect()
 }

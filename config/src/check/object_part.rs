@@ -75,7 +75,8 @@ pub struct RouteExtras {
     pub allows_each_origin: bool,
     /// Whether the `*` of a CORS origin stands for exactly one DNS label, as in ingress-nginx.
     pub has_one_label_origins: bool,
-    /// Whether a redirect keeps the request's port. Its `port` is then only written because a redirect has to change something.
+    /// Whether the route's redirect keeps the request's port. The redirect's `port` is then removed after validation: it is only set
+    /// because a redirect that changes nothing would be refused.
     pub keeps_port: bool,
     pub error_service: Option<ErrorServiceDraft>,
 }

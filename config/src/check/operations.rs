@@ -179,7 +179,8 @@ fn has_policies(it: &OperationTable) -> bool {
         || it.fallback.is_some()
 }
 
-/// Gives the route of an operation its settings that do not depend on the caller.
+/// Applies an API operation's own settings that do not depend on the caller's identity, such as rewrites, deadlines and retries, to the
+/// route built for that operation.
 fn with_policies(route: &mut Route, own: &OperationTable, table: &mut RouteTable, r: &mut ConfigReader<'_>) -> Option<()> {
     let (matcher, RouteAction::Forward(forward)) = (Arc::clone(&route.matcher), route.action.clone()) else { return None };
     let services: Vec<_> = forward.split.iter().map(|(service, _)| service).collect();
@@ -268,8 +269,8 @@ fn segments(path: &str) -> Segments {
     path.split('/').filter(|text| !text.is_empty() && *text != ".").map(segment).collect()
 }
 
-/// Returns the candidates for the base path in front of an OpenAPI document's paths, the most likely first. The service puts its own base
-/// path, `of_service`, before them later.
+/// Returns the candidates for the base path in front of an OpenAPI document's paths, the most likely first. They omit `of_service`, the
+/// service's own base path, which is prepended when a request is forwarded.
 fn bases(used: &OpenApiUse, route: &Route, reach: &Reach, is_of_callers: bool, of_service: &Segments) -> Vec<Segments> {
     let rest = |path: &str| segments(path).strip_prefix(&of_service[..]).map_or_else(|| segments(path), <[_]>::to_vec);
     if let Some(written) = &used.base_path {

@@ -149,7 +149,8 @@ struct Variables<'a, 'r> {
     r: &'a mut ConfigReader<'r>,
     /// The location in the configuration at which problems with the variables are reported.
     at: Span,
-    /// The variables that a warning has named. Several signals may use one.
+    /// The environment variables for which a warning that they are ignored has been given. It is given once, although traces and logs may
+    /// both use a variable.
     ignored: HashSet<String>,
 }
 

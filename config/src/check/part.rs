@@ -47,7 +47,7 @@ pub(crate) struct Part {
     /// What identifies this source's `[defaults]`, so that routes built with them can be reused. `None` without `[defaults]`, and if the
     /// source has errors.
     pub(super) defaults_identity: Option<Arc<DefaultsIdentity>>,
-    /// The file with `[defaults]`, and its text up to their end.
+    /// The number of the file that has `[defaults]`, and that file's text up to the end of the table.
     defaults_text: Option<(u32, Arc<str>)>,
     /// The preferred id of each route, written in the configuration or derived, in the order of the routes.
     pub(super) wanted_ids: Vec<WantedId>,
@@ -93,8 +93,8 @@ impl Part {
         };
     }
 
-    /// Shares the unchanged services, limits and providers with another version of the configuration document, so that what was built with
-    /// them stays as it is.
+    /// Makes the services, limits and providers that equal those of `other`, another version of the configuration document, share its
+    /// allocations. Routes built with them then need not be changed.
     pub(crate) fn share_equal_definitions(&mut self, other: &Self) {
         share(&mut self.services, &other.services);
         share(&mut self.limits, &other.limits);

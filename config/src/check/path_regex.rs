@@ -16,7 +16,7 @@ const PAIRS_MAX: usize = 2_000;
 /// Memory of the lazy DFA, in bytes. It must never clear its cache, because that would renumber the states.
 const CACHE_MAX: usize = 8 << 20;
 
-/// Position in the pattern after some bytes of a path.
+/// A position in a route's path pattern, reached after matching some bytes of a request path.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum PatternPosition {
     /// Before the slash that begins the path segment with this index.

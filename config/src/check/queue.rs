@@ -32,7 +32,7 @@ pub(super) struct QueueDefinition {
 
 enum QueueService {
     Named(Spanned<Arc<str>>),
-    /// The stand-in service of a queue without `deliver`: see [`QueueWithRoute::unserved`].
+    /// The placeholder service of a queue that has no `deliver`, and so no real service: see [`QueueWithRoute::unserved`].
     Unserved(Arc<ServiceConfig>),
 }
 
@@ -90,7 +90,7 @@ fn unserved(queue: &str, at: Span, r: &mut ConfigReader<'_>) -> Option<Arc<Servi
     Some(Arc::new(ServiceConfig { endpoints: Vec::new(), ..service::service(&format!("queue:{queue}").into(), table, r)? }))
 }
 
-/// Returns the service to which the queue with this name delivers, or its stand-in.
+/// Returns the service to which the queue with this name delivers, or a placeholder service if the queue has no `deliver`.
 pub(super) fn service(name: &Spanned<Arc<str>>, known: &mut ConfigDefinitions, r: &mut ConfigReader<'_>) -> Option<Arc<ServiceConfig>> {
     match &known.queues.resolve(name, codes::UNKNOWN_QUEUE, r)??.service {
         QueueService::Unserved(service) => Some(Arc::clone(service)),
@@ -242,7 +242,7 @@ fn delivery_route(queue: &QueueConfig, service: Arc<ServiceConfig>, r: &mut Conf
     Route { limits: limits.map(Arc::new).collect(), ..own_route(id.clone(), service, queue.place.clone()) }
 }
 
-/// A route for requests that the node sends on its own.
+/// Builds a route to `service` for requests that the node itself originates, such as the deliveries of a queue.
 pub(super) fn own_route(id: String, service: Arc<ServiceConfig>, place: SourceLocation) -> Route {
     let matcher = RouteMatcher {
         match_text: "".into(),

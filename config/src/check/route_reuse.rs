@@ -39,7 +39,7 @@ pub(super) struct RouteInputs {
 pub(super) enum DefaultsInEffect {
     None,
     Known(Arc<DefaultsIdentity>),
-    /// The `[defaults]` for routes cannot be compared with those of another configuration.
+    /// There is a `[defaults]` table, but it has no comparison key, as when its file has errors. Routes built with it are not reused.
     Unknown,
 }
 
@@ -131,7 +131,8 @@ impl BuiltRoutes {
     }
 }
 
-/// Whether each definition that was used is still there, as the same object or as one for which `is_alike` holds.
+/// Whether each definition in `uses`, which cached routes were built with, is still in `known`: as the same object, or as one for which
+/// `is_alike` holds.
 fn are_alike<T>(uses: &Uses<T>, known: &Definitions<T>, is_alike: fn(&T, &T) -> bool) -> bool {
     let fits = |before: &Definition<T>| {
         let now = known.get(&before.name).filter(|now| now.header_names == before.header_names);
@@ -210,7 +211,8 @@ fn is_outdated(route: &Route, known: &ConfigDefinitions) -> bool {
         || route.inner_routes().any(|route| is_outdated(route, known))
 }
 
-/// Returns the current definition of `name` if it has replaced `definition`. An inline limit has no successor.
+/// Returns the definition that `name` has in `known`, if that is another object than `definition`. Returns `None` for a limit that is
+/// written inline in a route, because `known` does not list it.
 fn successor<'k, T>(definition: &Arc<T>, name: &str, known: &'k Definitions<T>) -> Option<&'k Arc<T>> {
     known.get(name)?.value.as_ref().filter(|current| !Arc::ptr_eq(current, definition))
 }

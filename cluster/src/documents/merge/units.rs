@@ -52,7 +52,8 @@ pub(super) fn of(heads: Vec<Arc<Head>>, sets: &BTreeMap<BlobId, ChangeSet>, list
     (waiting, refused)
 }
 
-/// Returns why a change is refused if it would replace a served revision of a change set that its author did not know.
+/// Returns the reason to refuse the document revision `head`, if it would undo part of an atomic change of several documents: it replaces a
+/// served revision of such a change, and its author did not know that revision.
 fn breaks_served_set(head: &Head, list: &DocumentList) -> Option<String> {
     let revision = &head.revision;
     let served = list.version(&revision.document).filter(|served| served.set.is_some() && served.content != revision.content)?;

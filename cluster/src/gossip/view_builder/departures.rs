@@ -35,7 +35,7 @@ impl ViewBuilder {
         self.leaving_peers.retain(|name, (_, at)| now < *at + DOUBTED_AFTER || !unchanged_actions(name));
     }
 
-    /// Returns the info of a member, with the state [`MemberState::Left`] if it has announced that on its link but
+    /// Returns `info`, with the state [`MemberState::Left`] if the member has announced on its peer link that it leaves the cluster, but
     /// gossip does not say so yet.
     pub(super) fn with_announced_leave(&self, name: &str, generation: u64, info: Arc<MemberInfo>) -> Arc<MemberInfo> {
         let goodbye = self.leaving_peers.get(name).is_some_and(|(goodbye, _)| *goodbye >= generation);
@@ -47,7 +47,8 @@ impl ViewBuilder {
         self.leaving_peers.get(&id.name).is_some_and(over)
     }
 
-    /// Forgets a member or region up to its current generation. Returns whether there was anything to forget.
+    /// Removes a member or region from the cluster at an operator's request, for all its runs so far. Returns whether it was known and had
+    /// not been removed already.
     pub(in crate::gossip) fn forget(&mut self, scope: &ForgetScope, now: Instant) -> bool {
         let generation = match scope {
             ForgetScope::Member(name) => self.view.members.get(name).map(|member| member.generation),
@@ -56,7 +57,8 @@ impl ViewBuilder {
         generation.is_some_and(|generation| self.forget_up_to(scope, generation, now))
     }
 
-    /// Forgets a member or region up to `generation`. Returns whether that was new. This node and its region are never forgotten.
+    /// Removes a member or region from the cluster at an operator's request, for all its runs up to the number `generation`. Returns
+    /// whether that was new. This node and its region are never removed.
     pub(in crate::gossip) fn forget_up_to(&mut self, scope: &ForgetScope, generation: u64, now: Instant) -> bool {
         self.needs_update = true;
         match scope {

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Members that fell silent within this time of each other may be behind the same partition.
+/// Cluster members that stopped responding within this time of each other may be cut off by the same network partition.
 const TOGETHER: Duration = Duration::from_secs(30);
 
 /// How long other cluster members may still mention a dead member in their gossip.
@@ -36,8 +36,8 @@ pub(super) fn due(ours: &BTreeMap<Arc<str>, OwnRegionMember>, now: Instant) -> B
     ours.iter().filter(|(_, known)| is_due(known)).map(|(name, _)| Arc::clone(name)).collect()
 }
 
-/// The members that were forgotten after their `forget_after` time. They stay forgotten while peers still mention them in gossip, unless
-/// their heartbeats resume.
+/// The members that were removed from the member list after being unresponsive for their `forget_after` time. They stay removed while peers
+/// still mention them in gossip, unless their heartbeats resume.
 #[derive(Default)]
 pub(super) struct EarlyForgotten(BTreeMap<Arc<str>, (u64, Instant)>);
 
@@ -46,7 +46,7 @@ impl EarlyForgotten {
         self.0.insert(name, (incarnation, now));
     }
 
-    /// Removes members from the list of forgotten ones if they are alive again, or if gossip can no longer mention them.
+    /// Stops tracking members that were removed for being unresponsive, if they are alive again or gossip can no longer mention them.
     pub(super) fn update(&mut self, region: &RingTable, now: Instant) {
         let is_back = |name: &Arc<str>| region.incarnations_of(name).any(|(_, status)| status.live);
         self.0.retain(|name, (_, at)| now < *at + NAMED_AFTERWARDS && !is_back(name));

@@ -172,8 +172,8 @@ impl OtherRegions {
         records
     }
 
-    /// The health of each other region, as its first representative publishes it, or as the first representative of
-    /// this region passes it on.
+    /// Returns the health of the services in each other region. It comes by gossip from the first of that region's representatives that
+    /// publishes it, or else from the first representative of this region that relays it.
     fn summaries(
         builder: &ViewBuilder,
         representatives: &BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
@@ -250,9 +250,9 @@ fn select_used<'a>(
     publishing
 }
 
-/// Merges the membership records that these members have gossiped. Live members decide whether another member is gone, if they have a
-/// record of it. They publish only what they believe, so their records are better than the last ones of a dead member, even if that one had
-/// received a later heartbeat.
+/// Merges the membership records that these representatives have gossiped. If a live representative has a record of a member, that record
+/// decides whether the member is gone. It reflects current knowledge, unlike the last record of a dead representative, even if that has a
+/// later heartbeat.
 fn merge_records(
     representatives: &[(&super::IncarnationId, &IncarnationStatus)],
     about: impl Fn(&MemberRecord) -> bool,

@@ -16,13 +16,13 @@ const UNELECTED_FOR: Duration = Duration::from_secs(5);
 /// heard. By then the representatives of both regions have links of their own.
 pub(super) const BRIDGES_FOR: Duration = Duration::from_secs(20);
 
-/// Nodes with a peer link into an unknown region wait for different times, to see whether another node joins the cross-region gossip group.
-/// They wait at most this long for each member of their region.
+/// A node with a peer link into an unknown region waits before it joins the cross-region gossip group, to see whether another node does.
+/// The wait differs between nodes, and is at most this time multiplied by the number of members of the region.
 const TURN_STEP: Duration = Duration::from_millis(250);
 /// The cap on the staggered wait before joining the cross-region gossip group, however many members the region has.
 const TURN_MOST: Duration = Duration::from_secs(6);
 
-/// After this time in the cross-region gossip group, a node knows all membership records that it has to relay.
+/// After this time in the cross-region gossip group, a node assumes that it has received all membership records that it has to relay.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 
 /// How long a node announces that it leaves the cross-region gossip group (the world ring).
@@ -103,9 +103,9 @@ impl RepresentativeRole {
     }
 }
 
-/// Returns how long a member waits before it joins the cross-region gossip group if all members may have a peer link into the same region,
-/// as when all start with one seed. Half of them wait for the longest time, half of the rest one step less, and so on. However many there
-/// are, about one begins at once, and few others begin before they hear of it.
+/// Returns how long a member with a peer link into an unknown region waits before it joins the cross-region gossip group. All members may
+/// have such a link, as when all start with one seed. So half of them wait for the longest time, half of the rest one step less, and so on.
+/// However many there are, about one joins at once, and few others join before they hear of it.
 pub(super) fn bridge_delay(name: &str, members: usize) -> Duration {
     let members = u32::try_from(members).unwrap_or(u32::MAX);
     let steps = members.checked_next_power_of_two().map_or(u32::BITS, u32::ilog2);

@@ -23,15 +23,16 @@ const ROW_STEADY_MOST: Duration = Duration::from_secs(5);
 /// After this time, a node's changed report of which members it sees is gossiped even if it is not stable.
 const ROW_WAIT: Duration = Duration::from_secs(30);
 
-/// The minimum interval between updates of health for each member. Every update reaches every member, so that the
-/// traffic grows with the square of the number of members.
+/// Multiplied by the number of members, this is the minimum interval between a node's gossiped updates of service health. Every update
+/// reaches every member, so that the traffic grows with the square of the number of members.
 const PACE: Duration = Duration::from_millis(15);
 const PACE_LEAST: Duration = Duration::from_millis(500);
 
 /// The smallest change of a node's load, in percentage points, that is published.
 const LOAD_STEP: u8 = 10;
 
-/// All members of a region forget one of them within this time.
+/// When an unresponsive member is due to be removed from the member list, all members of its region remove it within this time of each
+/// other.
 const FORGOTTEN_WITHIN: Duration = Duration::from_secs(10);
 
 /// The maximum number of a region's representatives that the gossip entry about that region lists. There are more only for moments.
@@ -239,8 +240,8 @@ fn summaries(prefix: &str, health: &BTreeMap<Arc<str>, ServiceHealth>) -> BTreeM
     published.collect()
 }
 
-/// Adds the gossip keys of forgotten members and regions to `wanted`. Within its region a node publishes only what an operator has
-/// requested on it (`ours_only`); representatives publish everything.
+/// Adds to `wanted` the gossip keys that announce which members and regions operators have removed from the cluster. Within its region a
+/// node publishes only the removals requested on itself (`ours_only`); the region's representatives publish all.
 fn forgets(builder: &ViewBuilder, wanted: &mut BTreeMap<String, String>, ours_only: bool) {
     let is_published = |held: &super::super::forced_leaves::ForgottenEntry| held.ours || !ours_only;
     let members = builder.forgotten.members().filter(|(_, held)| is_published(held));

@@ -9,11 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The minimum delay before a node with a peer link into an unknown region joins the cross-region gossip group: links into its own region
-/// are set up this much later.
+/// The minimum delay before a node with a peer link into an unknown region joins the cross-region gossip group. It allows for the node's
+/// links to its own region, which may be set up this much later than that link.
 const BRIDGE_LEAST: Duration = Duration::from_millis(250);
 
-/// After this time in its region's gossip group, a node has received what its first peer there knows.
+/// How long a node listens in its region's gossip group before it may join the cross-region one. By then it has received what its first
+/// peer in the region knows.
 const LISTENS_FOR: Duration = Duration::from_millis(1_500);
 
 impl ViewBuilder {
@@ -56,7 +57,7 @@ impl ViewBuilder {
         self.view.regions.get(&self.info.region)?.representatives.iter().position(|name| *name == self.me)
     }
 
-    /// Whether this node has a link into a region that no other member of its region hears.
+    /// Whether this node has a peer link into a region from which no member of its own region receives gossip.
     fn is_bridge(&self, other_regions: &OtherRegions) -> bool {
         let mut regions = self.linked.iter().flat_map(BTreeMap::values).filter(|region| **region != self.info.region);
         regions.any(|region| !other_regions.is_noticed(region))

@@ -61,7 +61,8 @@ impl AdmittedTotals {
         self.nodes.insert(sender, (incarnation, report.admitted));
     }
 
-    /// Raises `missed_max` by what a silent node with this demand may have admitted after its last report.
+    /// Raises `missed_max`, the bound on unreported rate limit tokens, by what a node that has stopped reporting may have admitted since
+    /// its last report. `demand` is the node's requested tokens per second.
     pub(super) fn add_silent_node(&mut self, demand: f64, terms: RateTerms) {
         self.missed_max += demand.min(terms.rate) * UNREPORTED;
     }

@@ -18,7 +18,8 @@ pub(super) struct Assembled {
     pub(super) problems: Vec<ConfigProblem>,
     pub(super) folders: Vec<PathBuf>,
     pub(super) node_values: NodeValues,
-    /// The dependencies, hash and list positions of each document, in the order of the documents.
+    /// For each configuration document, in order: its dependencies, its hash, and where its services, limits and routes are in the
+    /// configuration's lists.
     entries: Vec<Entry>,
     /// The hashes of all configuration documents, sorted.
     hashes: Vec<u64>,
@@ -28,7 +29,8 @@ pub(super) struct Assembled {
 struct Entry {
     links: Vec<Link>,
     hash: u64,
-    /// Where the document's services, limits and routes begin in the lists of the configuration, and how many it has.
+    /// The indexes at which the document's services, limits and routes begin in the configuration's three lists, and (next field) how many
+    /// it has of each.
     starts: [usize; 3],
     sizes: [usize; 3],
 }
@@ -76,7 +78,8 @@ impl Assembled {
         &self.gateway.routes.as_slice()[self.range(document, ROUTES)]
     }
 
-    /// Whether a document's routes have the same ids and methods in both configurations. Other documents can affect only those.
+    /// Whether a configuration document's routes have the same ids and methods in `self` and `other`. These are the only properties of its
+    /// routes that other documents can affect.
     pub(super) fn has_routes_of(&self, other: &Self, document: &str) -> bool {
         let [own, other] = [self, other].map(|it| it.routes_of(document).iter().map(|route| (&route.id, &route.matcher.methods)));
         own.eq(other)

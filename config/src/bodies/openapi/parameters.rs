@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The limits for finding a parameter's shape: the depth of its lists and objects, and the number of schemas that are visited. Schemas may
-/// refer to each other.
+/// The limits for collecting the types that an OpenAPI parameter's schema allows: the depth of its lists and objects, and the number of
+/// schemas that are visited. They are needed because schemas may refer to each other.
 const PARAMETER_BOUNDS: (usize, usize) = (4, 2000);
 const FORM_BOUNDS: (usize, usize) = (9, 10_000);
 
@@ -18,7 +18,7 @@ pub struct ApiParameter {
     pub place: ParameterPlace,
     pub is_required: bool,
     pub allows_empty: bool,
-    /// Whether the value may be written as an HTML form sends it.
+    /// Whether the parameter's value may be written as HTML forms send it, such as `.5` for the number 0.5.
     pub is_lenient: bool,
     pub style: ParameterStyle,
     pub explodes: bool,
@@ -43,7 +43,7 @@ pub enum ParameterStyle {
     Label,
     Matrix,
     DeepObject,
-    /// The value is JSON.
+    /// The parameter's value is written as JSON text.
     Json,
 }
 
@@ -55,9 +55,9 @@ pub struct ValueShape {
     pub has_number: bool,
     pub has_boolean: bool,
     pub has_null: bool,
-    /// The shape of the entries, if the value may be a list.
+    /// The types that the list's entries may have, if the schema allows a list.
     pub items: Option<Box<ValueShape>>,
-    /// The shape of the fields that `fields` does not name, if the value may be an object.
+    /// The types that fields not named in `fields` may have, if the schema allows an object.
     pub other_fields: Option<Box<ValueShape>>,
     pub fields: BTreeMap<String, ValueShape>,
 }
@@ -146,7 +146,7 @@ impl ValueShape {
         shape
     }
 
-    /// Whether a single string may be a value of this shape.
+    /// Whether the schema allows a scalar, which a parameter writes as a single string, and not only lists or objects.
     pub fn may_be_scalar(&self) -> bool {
         self.has_text || self.has_integer || self.has_number || self.has_boolean || (self.items.is_none() && self.other_fields.is_none())
     }

@@ -21,7 +21,7 @@ pub enum ApiSegment {
         texts: Vec<String>,
         names: Vec<String>,
     },
-    /// A last parameter that takes one or more segments.
+    /// The name of a parameter at the end of an OpenAPI path that matches one or more segments.
     Rest(String),
 }
 

@@ -52,7 +52,7 @@ pub(super) struct CompiledSchema {
 #[derive(Default)]
 struct Converted {
     schema: Value,
-    /// The positions of the definitions that this schema refers to.
+    /// The schemas that this one refers to by `$ref`, as indexes into the compiler's `definitions`.
     uses: Vec<usize>,
     gaps: Vec<String>,
 }
@@ -73,8 +73,8 @@ impl<'f> SchemaCompiler<'f> {
         }
     }
 
-    /// Compiles an OpenAPI schema, and adds to `gaps` what cannot be checked. The shape of a form is known to a greater depth than that of
-    /// a parameter.
+    /// Compiles an OpenAPI schema, and adds to `gaps` a message for each part that cannot be checked. For a form body (`is_form`), the
+    /// allowed types of nested values are collected to a greater depth than for a parameter.
     pub(super) fn compile(&mut self, written: Located<'f>, is_form: bool, gaps: &mut Vec<String>) -> CompiledSchema {
         let converted = self.convert_whole(written);
         gaps.extend(converted.gaps);
@@ -261,8 +261,9 @@ impl<'f> SchemaCompiler<'f> {
         *self.usable_patterns.entry(pattern).or_insert_with(compiles)
     }
 
-    /// Rewrites a schema so that its `discriminator` chooses among the alternatives, which then need not exclude each other. A value that
-    /// only an alternative lists leaves the choice to the alternatives, and any other value is refused.
+    /// Rewrites an OpenAPI schema so that the value of its `discriminator` property chooses among the `oneOf` or `anyOf` alternatives,
+    /// which then need not exclude each other. A value that is not mapped, but is in an alternative's `enum` or `const`, is validated
+    /// against the alternatives as usual. Any other value is refused.
     fn discriminate(&mut self, written: Located<'f>, schema: &mut Map<String, Value>, notes: &mut Converted) {
         let discriminator = written.get("discriminator");
         let keyword = ["oneOf", "anyOf"].into_iter().find(|keyword| schema.contains_key(*keyword));

@@ -18,14 +18,15 @@ use std::{
 const BEGIN: char = '\u{1}';
 const END: char = '\u{2}';
 
-/// A prefix for a value marked for escaping in a template's output: the value is written as its JSON text, even if it is a string.
+/// Precedes a value in a template's intermediate output, before escaping, to have the value written as its JSON text even if it is a
+/// string.
 const VERBATIM: char = '=';
 
 const DEPTH_MAX: usize = 128;
 const BYTES_PER_FUEL: usize = 64;
 
-/// A strict environment, which tells a missing value (it refuses to write that) from the result of `{{ a if b }}`. MiniJinja has no other
-/// way.
+/// A MiniJinja environment in strict mode, used only to tell a missing value, which it refuses to format, from the empty result of `{{ a if
+/// b }}`. MiniJinja has no other way to distinguish them.
 static STRICT: LazyLock<Environment<'static>> = LazyLock::new(|| {
     let mut environment = Environment::empty();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
@@ -37,7 +38,7 @@ static STRICT: LazyLock<Environment<'static>> = LazyLock::new(|| {
 #[derive(Debug)]
 pub struct JsonNumberText(pub Box<str>);
 
-/// The result of `tojson`.
+/// The JSON text that the template filter `tojson` returns.
 #[derive(Debug)]
 struct JsonOfValue(String);
 
@@ -123,7 +124,8 @@ fn quoted(text: &str) -> String {
     serde_json::to_string(text).expect("a text can be written")
 }
 
-/// Replaces the marked values in a template's output by values that are escaped for their position in the body.
+/// Turns a template's intermediate output, in which control characters enclose each inserted value, into the final body. Each value is
+/// escaped for its position in the body.
 pub(super) fn resolve(marked: &str, format: BodyFormat) -> Result<String, TemplateFailure> {
     let mut writer = BodyWriter { format, out: String::with_capacity(marked.len()), is_quoted: false, is_escaped: false };
     let mut pieces = marked.split(BEGIN);

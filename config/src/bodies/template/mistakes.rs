@@ -32,7 +32,7 @@ pub(super) fn of_syntax(error: &minijinja::Error, source: &str) -> FileMistake {
     FileMistake::at_offset(source, error.range().map_or_else(line_start, |range| range.start), message, help)
 }
 
-/// The tags with code, each with its offset.
+/// Returns the tags of a template that contain code, such as `{{ … }}`, each with its byte offset.
 fn tags(source: &str) -> impl Iterator<Item = (usize, &str)> {
     TAGS.captures_iter(source).filter_map(|found| found.get(1)).map(|tag| (tag.start(), tag.as_str()))
 }

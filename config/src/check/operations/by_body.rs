@@ -48,7 +48,7 @@ pub(in crate::check) fn add(route: &mut Route, table: &RouteTable, known: &mut C
     route.rules = rules.unless_empty();
 }
 
-/// Whether an edit of the body moves a value of the caller into one of these top-level fields.
+/// Whether the route's JSON edits may move a value from the caller's request body into one of these top-level fields.
 fn moves_into(route: &Route, fields: &[&str]) -> bool {
     let is_deciding = |path: &JsonPath| match &path.0[..] {
         [JsonStep::Name(_), JsonStep::Name(inner), ..] if !inner.eq_ignore_ascii_case("name") => false,
@@ -59,7 +59,8 @@ fn moves_into(route: &Route, fields: &[&str]) -> bool {
     requests.flat_map(fallbacks::json_edits).any(|edits| edits.unwrap.is_some() || edits.rename.iter().any(|(_, to)| is_deciding(to)))
 }
 
-/// Reports an operation with a service of its own that would get a secret which the route sets for the route's service.
+/// Reports an operation that forwards to another service than its route does, if that service would receive a secret that the route adds to
+/// requests for the route's service.
 fn check_secrets(base: &Route, settings: &OperationTable, service: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) {
     // `with_settings` reports the mistakes of these edits.
     let reported = r.problems.count();

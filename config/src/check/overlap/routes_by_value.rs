@@ -24,8 +24,8 @@ struct FieldRoutes<'m> {
     by_value: HashMap<&'m str, Vec<usize>>,
     /// The routes that require an exact value of this header or parameter, whichever value it is.
     exact: Vec<usize>,
-    /// The routes, among the first `sorted`, that require no exact value of this header or query parameter. Filled when it is needed,
-    /// because there may be as many fields as routes.
+    /// The routes that require no exact value of this header or query parameter, among the first `sorted` routes that were added. The list
+    /// is filled on demand, because there may be as many headers and parameters as routes.
     open: Vec<usize>,
     sorted: usize,
 }

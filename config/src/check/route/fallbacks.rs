@@ -34,7 +34,8 @@ pub(in crate::check) fn read(
     fallbacks
 }
 
-/// Reports what keeps the fallbacks of a finished route, or of one of its versions and operations, from working. `at` is the route's `match`.
+/// Reports settings that keep `fallback` from working on a fully built route, or on one of its API versions and operations. `at` is the
+/// location of the route's `match`.
 pub(in crate::check) fn check(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
     let all = [route].into_iter().chain(route.inner_routes().map(|inner| &**inner));
     let with_fallbacks: Vec<_> = all.filter(|route| !route.fallbacks().is_empty()).collect();
@@ -80,7 +81,8 @@ fn obstacle(route: &Route) -> Option<(String, &'static str)> {
     })
 }
 
-/// The name of a header, parameter or field with a secret that `earlier` sets, and that `own` neither replaces nor removes.
+/// Returns the name of a header, query parameter or JSON field that the rewrite `earlier` sets to a secret, and that the later rewrite
+/// `own` neither replaces nor removes.
 pub(in crate::check) fn passed_secret(earlier: &RequestRewrite, own: &RequestRewrite) -> Option<String> {
     let is_secret = |(name, value): &&(http::HeaderName, HeaderEditValue)| match value {
         HeaderEditValue::Fixed(value) => value.is_sensitive() || CREDENTIALS.contains(&name.as_str()),

@@ -17,7 +17,8 @@ pub struct DescriptorTable {
 
 type ByText<T> = HashMap<Box<[u8]>, T>;
 
-/// A node of the descriptor tree: the limits and further entries that follow a sequence of entries.
+/// A node of the tree of Envoy rate limit descriptors. It stands for a sequence of descriptor entries, and holds the limits for exactly
+/// that sequence and the entries that may follow it.
 #[derive(Default, Debug)]
 struct Level {
     /// The limits whose Envoy rate limit descriptor ends at this tree node, by the rate override that each stands for.
@@ -49,8 +50,8 @@ impl DescriptorTable {
         envoy.descriptor.iter().fold(domain, Level::open).limits.insert(envoy.by_override.then(|| EnvoyRate::of(limit)), position)
     }
 
-    /// Returns the index of the limit for a descriptor, whose `entries` are keys and values. An override that no limit stands for is
-    /// ignored.
+    /// Returns the index of the limit for an Envoy rate limit descriptor, whose `entries` are keys and values. `wanted` is the descriptor's
+    /// rate override. It is ignored if no limit is defined for that override.
     pub fn find<'a>(
         &self,
         domain: &[u8],

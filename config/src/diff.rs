@@ -26,7 +26,7 @@ pub struct ConfigDiff {
     pub listeners: ResourceChanges,
     pub services: ResourceChanges,
     pub routes: ResourceChanges,
-    /// Named limits. Inline limits are part of their route.
+    /// The changes to the limits defined in `[limit.NAME]`. A limit that is written inline counts as part of its route.
     pub limits: ResourceChanges,
     /// Authentication providers.
     pub auth: ResourceChanges,
@@ -58,14 +58,15 @@ pub struct ConfigDiff {
     /// proposed configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub weakened: Vec<Arc<str>>,
-    /// Changed settings that take effect only at the next start, as written in the file.
+    /// The changed settings that take effect only when the node restarts, by their names in the configuration file.
     pub later: Vec<&'static str>,
-    /// Settings that could not be applied and keep their old value, with the reason.
+    /// If some changed settings could not be applied and keep their old value, the message that says why.
     pub kept: Option<String>,
     /// The old settings of the queues that the change removes or gives another type.
     #[serde(skip)]
     pub abandoned_queues: Vec<Arc<QueueConfig>>,
-    /// Messages for the operator about what the abandoned queues still hold on the node that applied the change.
+    /// Messages for the operator about what is still stored, on the node that applied the change, in the queues that the change removes or
+    /// gives another type.
     #[serde(skip)]
     pub left_behind: Vec<String>,
 }
@@ -213,17 +214,19 @@ fn changes<T>(old: &[Arc<T>], new: &[Arc<T>], name: fn(&T) -> &str, same: fn(&T,
 }
 
 impl ConfigDiff {
-    /// Returns whether the two configurations are equal. `kept` is ignored.
+    /// Returns whether the two compared configurations are equal. `kept`, which reports settings that could not be applied, is ignored.
     pub fn is_empty(&self) -> bool {
         *self == Self { kept: self.kept.clone(), ..Self::default() }
     }
 
-    /// Returns a warning about opened routes and messages left in abandoned queues, or `None` if there are none.
+    /// Returns a warning about routes that the change opens to every caller, and about messages left in queues that it removes or gives
+    /// another type. `None` if there are neither.
     pub fn warning(&self) -> Option<String> {
         self.opened_text().into_iter().chain(self.left_behind.iter().cloned()).reduce(|all, next| format!("{all}; {next}"))
     }
 
-    /// Returns a sentence that names the opened routes, or `None` if there are none.
+    /// Returns a sentence that names the routes that were protected before the change and now admit every caller, or `None` if there are
+    /// none.
     pub fn opened_text(&self) -> Option<String> {
         const NAMED: usize = 5;
         let named = self.opened.iter().take(NAMED).map(|id| &**id).collect::<Vec<_>>().join(", ");
@@ -238,7 +241,8 @@ impl ResourceChanges {
     }
 }
 
-/// One line for a log: `routes +1 -2 ~3, services ~1, admin`.
+/// Formats the configuration changes as one log line, with the numbers of added, removed and changed items: `routes +1 -2 ~3, services ~1,
+/// admin`.
 impl fmt::Display for ConfigDiff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kinds = [

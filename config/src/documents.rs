@@ -22,7 +22,8 @@ const FILES_MAX: usize = 1000;
 const PATH_MAX: usize = 512;
 const NAME_MAX: usize = 200;
 
-/// What stands before and after the name of the document in the path of one of its files.
+/// The start of the virtual path of a file in a configuration document, as in `document[orders]/a.toml`. `NAME_END` follows the document's
+/// name.
 const PATH_START: &str = "document[";
 const NAME_END: char = ']';
 
@@ -30,7 +31,7 @@ const NAME_END: char = ']';
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Document {
     pub name: Arc<str>,
-    /// The files of the document. Reusing the `Arc` for the same content saves comparing it.
+    /// The files of the configuration document. If unchanged content keeps its `Arc`, it need not be compared file by file.
     pub content: Arc<DocumentContent>,
 }
 
@@ -159,7 +160,8 @@ pub(crate) fn normalize(path: &str) -> Option<String> {
 /// Files that are held in memory. The content of a path never changes.
 pub type ObjectFiles = BTreeMap<PathBuf, Arc<[u8]>>;
 
-/// The files of documents, and the keys of Secrets and ConfigMaps that Kubernetes objects name, by their paths.
+/// The files that a configuration holds in memory, by path: those of cluster-stored configuration documents, and the entries of the Secrets
+/// and ConfigMaps that Kubernetes objects refer to.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct CarriedFiles {
     /// The documents of the configuration, sorted by name.
@@ -209,7 +211,8 @@ impl CarriedFiles {
         Some(files.map(|file| document_path(document, file)).collect())
     }
 
-    /// Returns a copy with only the files at `paths`, for settings that have to notice when one of them changes.
+    /// Returns a copy with only those files of configuration documents that `paths` names. Settings that hold such a copy compare as
+    /// changed when one of these files changes.
     pub(crate) fn only<'p>(&self, paths: impl Iterator<Item = &'p PathBuf>) -> Self {
         let mut documents = BTreeMap::<Arc<str>, DocumentContent>::new();
         for (document, file) in paths.filter_map(|path| split_document_path(path)) {

@@ -34,7 +34,8 @@ pub(crate) enum Wanted {
 
 pub struct Expression {
     text: Arc<str>,
-    /// Whether a part of the text comes from a variable, and may be a secret.
+    /// Whether the expression's source text is hidden in output, because it has a value from an environment variable or a local file, which
+    /// may be a secret.
     is_masked: bool,
     tree: IdedExpr,
     reads: Vec<InputRead>,
@@ -53,7 +54,8 @@ impl Expression {
         self.reads.iter().any(|read| read.input.needs_identity())
     }
 
-    /// Whether the expression reads request values that operators are not shown.
+    /// Whether the CEL expression reads request values that are hidden from operators: token claims, client certificate fields, headers,
+    /// cookies or query parameters.
     pub(crate) fn reads_hidden_values(&self) -> bool {
         self.reads.iter().any(|read| matches!(read.input, Input::Claim(_) | Input::Certificate(_) | Input::Sent(_)))
     }
@@ -63,7 +65,7 @@ impl Expression {
         self.patterns.iter().any(|pattern| pattern.0.as_str().contains('\u{8}'))
     }
 
-    /// Returns the source text of the expression, even if it is masked.
+    /// Returns the source text of the CEL expression, even if `Display` hides it because it may contain a secret.
     pub(crate) fn written(&self) -> &str {
         &self.text
     }
@@ -113,7 +115,8 @@ impl Expression {
         spelled
     }
 
-    /// Returns the reads that fail if a request lacks their input, because the expression never tests for its presence.
+    /// Returns the places where the CEL expression reads a request value without ever testing for its presence. These reads fail if a
+    /// request lacks the value.
     pub(crate) fn unguarded_reads(&self) -> impl Iterator<Item = &InputRead> {
         let is_guarded = |input: &Input| self.reads.iter().any(|other| other.input == *input && other.form != InputForm::Value);
         self.reads.iter().filter(move |read| !is_guarded(&read.input))

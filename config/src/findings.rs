@@ -39,8 +39,8 @@ impl Findings {
         (result, findings)
     }
 
-    /// Whether the findings include an error. Such a result is not reused, because an error may depend on any other part, as the names
-    /// suggested in its message do.
+    /// Whether reading this part of the configuration reported an error. Its result is then not reused, because an error may depend on any
+    /// other part, for example through the names that its message suggests.
     pub(crate) fn has_errors(&self) -> bool {
         self.has_errors
     }

@@ -103,7 +103,7 @@ impl GatewayConfig {
         tokens.flatten().chain(keys).chain(self.kubernetes.iter().map(|it| &it.token)).map(PathBuf::as_path)
     }
 
-    /// The routes that name a provider, with their versions and operations.
+    /// Returns the routes that use this authentication provider, including the routes for API versions and operations.
     pub fn routes_of_provider<'a>(&'a self, provider: &'a AuthProvider) -> impl Iterator<Item = &'a Arc<Route>> {
         let all = self.routes.iter().flat_map(|route| std::iter::once(route).chain(route.inner_routes()));
         all.filter(|route| route.has_provider(&provider.name))

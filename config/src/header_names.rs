@@ -45,7 +45,7 @@ impl NamedHeaders {
         self.0.as_ref().map_or(&[], |lists| &lists.claims)
     }
 
-    /// Returns the distinct request values that placeholders read, or `None` if they read none.
+    /// Returns the distinct headers, cookies and query parameters that placeholders read, or `None` if they read none.
     #[inline]
     pub fn sent_values(&self) -> Option<&Arc<[SentValue]>> {
         self.0.as_ref()?.sent.as_ref()

@@ -30,7 +30,7 @@ pub enum JsonStep {
     Each,
     /// Every member of an object, written `*`.
     AnyName,
-    /// Any number of levels, written `**`.
+    /// Any number of nested levels of the JSON value, written `**`.
     AnyDepth,
 }
 

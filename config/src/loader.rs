@@ -19,7 +19,7 @@ use std::{
 };
 use toml::de::{DeTable, DeValue};
 
-/// The tables of a file and its includes.
+/// The parsed TOML tables of a configuration file and of the files that it includes.
 #[derive(Default)]
 pub(crate) struct LoadedFiles {
     /// The top-level table of each file, the main file first. Empty if the main file cannot be read.

@@ -116,7 +116,7 @@ pub(crate) fn glob(pattern: &str, name: &str) -> bool {
     left.len() >= last.len() && left.ends_with(last)
 }
 
-/// Returns whether a text can be the name of a part, such as a service: 1 to 128 letters, digits and `-`, `_`, `.`, `~`.
+/// Returns whether a text is a valid name for a service, limit or other named definition: 1 to 128 letters, digits and `-`, `_`, `.`, `~`.
 pub fn is_valid_name(text: &str) -> bool {
     (1..=128).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'~'))
 }

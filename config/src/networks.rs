@@ -7,7 +7,7 @@ use std::net::IpAddr;
 /// The maximum number of networks that an API key can have.
 pub const NETWORKS_MAX: usize = 64;
 
-/// The number of pieces at which subtracting networks is given up.
+/// The maximum number of networks that may result from subtracting IP networks. With more, the subtraction gives up.
 const PIECES_MAX: usize = 1_024;
 
 /// Parses networks and single IP addresses, and merges adjacent or overlapping ones. Returns `None` if any string cannot be parsed.
@@ -16,7 +16,8 @@ pub fn parse<'a>(texts: impl IntoIterator<Item = &'a str>) -> Option<Vec<IpNet>>
     Some(IpNet::aggregate(&texts.into_iter().map(|text| network(text.trim())).collect::<Option<_>>()?))
 }
 
-/// Returns the networks of `allow`, or all if it is empty, without those of `deny`. `None` if that is more than an API key can have.
+/// Returns the networks of `allow`, or all addresses if it is empty, minus those of `deny`. `None` if the result has more networks than the
+/// allow list of an API key can hold.
 pub fn allowed(allow: Vec<IpNet>, deny: &[IpNet]) -> Option<Vec<IpNet>> {
     let mut pieces = without_all(if allow.is_empty() { parse(["0.0.0.0/0", "::/0"])? } else { allow }, deny)?;
     pieces.sort_unstable();

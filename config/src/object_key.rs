@@ -109,7 +109,7 @@ impl ObjectKey {
         Self { kind, namespace: namespace.into(), name: name.into() }
     }
 
-    /// Reads the key of an object of the API.
+    /// Builds the key of a Kubernetes object from the namespace and name in its JSON `metadata`.
     pub fn of(kind: ObjectKind, object: &Value) -> Self {
         let namespace = if kind.has_namespace() { object["metadata"]["namespace"].as_str().unwrap_or("default") } else { "" };
         Self::new(kind, namespace, object["metadata"]["name"].as_str().unwrap_or_default())

@@ -34,7 +34,8 @@ pub struct PackedDocument {
     pub skipped: Vec<String>,
 }
 
-/// Reads a file with its includes and public files. Needs no other document, no secret and no node.
+/// Bundles a configuration file with its includes and the non-secret files that it names, to be stored in the cluster as a document. This
+/// needs no other document, no secret and no running node.
 pub fn pack_document(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<ConfigProblem>> {
     catch_panic(|| pack(path, source)).unwrap_or_else(|why| Err(vec![ConfigProblem::reading_failed(path, &why)]))
 }

@@ -76,7 +76,8 @@ impl ConfigProblem {
         Self::warning(codes::MEMORY_NOT_MEASURED, place, message, "run the node on Linux, or remove the key")
     }
 
-    /// Returns this warning as an error if a new configuration must not introduce it, although a running one may have it.
+    /// Returns this warning as an error if a proposed configuration must not introduce it, although a running one may have it. That applies
+    /// to a route that evades access rules which `[defaults]` has locked.
     pub fn as_error_of_draft(&self) -> Option<Self> {
         (self.code == codes::EVADED_LOCK).then(|| Self { severity: Severity::Error, code: codes::LOCKED, ..self.clone() })
     }
@@ -89,7 +90,7 @@ impl ConfigProblem {
         Self { severity: Severity::Error, ..Self::warning(codes::READING_FAILED, place, message, help) }
     }
 
-    /// Creates an error that a comparison of two configurations has found.
+    /// Creates an error that a comparison of two configurations has found. It is reported at `place`, with `other` as a related location.
     pub(crate) fn error_beside(code: &'static str, place: SourceLocation, other: SourceLocation, message: String, help: &str) -> Self {
         Self { severity: Severity::Error, also: vec![other], ..Self::warning(code, place, message, help) }
     }
@@ -226,7 +227,7 @@ impl SpannedProblem {
     }
 
     /// Reduces a configuration problem to its code and location if it is about a value from an environment variable or a local file.
-    /// Read-only operators can have a proposed configuration checked, and it can name a secret at any key.
+    /// Otherwise a read-only operator could learn a secret by having a proposed configuration checked that refers to it at any key.
     fn withhold_external_value(&mut self, texts: &SourceTexts) {
         let mut places = [&self.at].into_iter().chain(&self.also);
         if !places.any(|at| texts.document_of(at.file).is_some() && texts.is_external(*at)) {
@@ -325,8 +326,8 @@ impl ProblemList {
         self.all.extend_from_slice(problems);
     }
 
-    /// Removes the warnings after the first `from` problems whose location and code are in `earlier`, whatever their message, and adds the
-    /// remaining problems to `earlier`.
+    /// Among the configuration problems from index `from` on, removes the warnings whose location and code are in `earlier`, whatever their
+    /// message. Adds the locations and codes of the remaining ones to `earlier`.
     pub(crate) fn drop_repeated_warnings(&mut self, from: usize, earlier: &mut BTreeSet<(Span, &'static str)>) {
         let mut new = self.all.split_off(from);
         new.retain(|problem| problem.severity == Severity::Error || !earlier.contains(&(problem.at, problem.code)));

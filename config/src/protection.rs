@@ -21,7 +21,7 @@ pub struct Protection<'r> {
     conditions: &'r [Arc<Expression>],
     of_defaults: usize,
     processors: &'r [Arc<str>],
-    /// The definitions of the route's processors. Without them, processors with the same name count as equal.
+    /// The definitions of the route's external processors. If they are not given, comparisons treat processors with the same name as equal.
     definitions: &'r [ProcessorWithRoute],
     refuses_all: bool,
 }
@@ -44,8 +44,8 @@ pub enum Guard {
 }
 
 impl Route {
-    /// Returns the settings that protect this route. No pattern here has `..`, so a new key does not compile until it is known whether it
-    /// protects.
+    /// Returns the settings that restrict access to this route. Structs are destructured without `..`, so that a new field does not compile
+    /// until someone decides whether it restricts access.
     pub fn protection(&self) -> Protection<'_> {
         let Self {
             providers,
@@ -130,7 +130,8 @@ impl Route {
 }
 
 impl<'r> Protection<'r> {
-    /// Adds the definitions of processors, so that comparisons include their settings, such as `mode`.
+    /// Adds the definitions of external processors, so that comparing the access restrictions of two routes also compares processor
+    /// settings, such as `mode`.
     pub fn with_processors(self, definitions: &'r [ProcessorWithRoute]) -> Self {
         Self { definitions, ..self }
     }
@@ -151,7 +152,7 @@ impl<'r> Protection<'r> {
         }
     }
 
-    /// Whether this protection is stricter than that of a route without any protecting key.
+    /// Whether these access restrictions are stricter than those of a route that sets none.
     pub fn has_guards(self) -> bool {
         !Protection::of_defaults(&AccessRules::default(), &NetworkRules::default()).is_at_least_as_strict_as(self)
     }
@@ -231,12 +232,13 @@ impl<'r> Protection<'r> {
         self.networks.is_restricted() || self.asks_credentials && NetworkRules::leave_out_internet(&self.access.exempt)
     }
 
-    /// Whether the route refuses a caller from the internet that has no credential, whatever its conditions say.
+    /// Whether the route refuses a caller from the internet that has no credential, even without its CEL conditions.
     pub(crate) fn keeps_strangers_out(self) -> bool {
         self.needs_credentials() || self.is_restricted()
     }
 
-    /// Whether the route is protected as the manual defines it: by credentials, networks or its own conditions.
+    /// Whether the route restricts access by credentials, by networks, or by CEL conditions of its own. The manual calls such a route
+    /// protected.
     pub fn is_protected(self) -> bool {
         self.keeps_strangers_out() || !self.own_conditions().is_empty()
     }
@@ -245,9 +247,9 @@ impl<'r> Protection<'r> {
         &self.conditions[self.of_defaults..]
     }
 
-    /// Whether this protection is so much weaker than `was` that the route may be open to every caller. That needs `--allow-open`; other
-    /// weakening gets a warning. A route may edit its own conditions if they still read the same inputs; another route has to have them
-    /// word for word.
+    /// Whether these access restrictions are so much weaker than `was` that the route may be open to every caller. Such a change needs
+    /// `--allow-open`; other weakening gets a warning. With `is_same_route`, a CEL condition of `was` counts as kept if the route's
+    /// conditions still read the same request values; otherwise it has to be kept word for word.
     pub(crate) fn opens(self, was: Self, is_same_route: bool) -> bool {
         let reads = |condition: &Arc<Expression>| {
             let own = || self.own_conditions().iter().flat_map(|own| own.reads());

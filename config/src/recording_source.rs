@@ -58,12 +58,13 @@ impl<'s> RecordingSource<'s> {
         Self { source, answers: RefCell::default(), asked: RefCell::default() }
     }
 
-    /// Creates a source that returns the `earlier` inputs again, even if their files have changed.
+    /// Creates a configuration source that returns the file contents and environment variables recorded in `earlier`, even if they have
+    /// changed since. Everything else is read from `source`.
     pub(crate) fn repeating(earlier: ExternalInputs, source: &'s dyn ConfigSource) -> Self {
         Self { answers: RefCell::new(earlier), ..Self::new(source) }
     }
 
-    /// Returns the inputs that were read since the last call.
+    /// Returns the files and environment variables that were read since the last call.
     pub(crate) fn take_inputs(&self) -> ExternalInputs {
         self.asked.take()
     }

@@ -11,7 +11,7 @@ pub enum SentValue {
     Query(Arc<str>),
 }
 
-/// What a placeholder can name of a client certificate.
+/// A field of a client certificate that a placeholder, such as `{cert.subject}`, can refer to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CertificateField {
     Subject,
@@ -55,7 +55,7 @@ pub fn is_attribute_name(name: &str) -> bool {
 pub enum RequestVariable {
     /// The client that the request's credential belongs to.
     Client,
-    /// The client's id in other systems.
+    /// The id that the authenticated client has in other systems, such as Kong's `custom_id`.
     ClientRef,
     ClientIp,
     RequestId,
@@ -69,7 +69,7 @@ pub enum RequestVariable {
     Path,
     /// The path with the query.
     RequestUri,
-    /// The cache result, which says where the response came from, on a route with a cache.
+    /// The result of the cache lookup, such as `hit`, on a route with a cache.
     Cache,
 }
 

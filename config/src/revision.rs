@@ -17,8 +17,8 @@ impl Revision {
         Self::from_hashes(texts.map(|text| fnv(text.as_bytes())).collect())
     }
 
-    /// Computes a revision from the hashes of documents. Documents are hashed as they are written: what is built from them differs between
-    /// nodes, in paths and variables.
+    /// Computes a configuration revision from the hashes of its documents. Their source text is hashed, because the configuration built
+    /// from it differs between nodes in file paths and the values of environment variables.
     pub(crate) fn from_hashes(mut hashes: Vec<u64>) -> Self {
         hashes.cold_sort();
         Self::from_sorted_hashes(&hashes)

@@ -55,12 +55,12 @@ pub trait MismatchObserver {
 
 impl MismatchObserver for () {}
 
-/// Why a candidate did not match the request.
+/// Why a route did not match a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RouteMismatch {
     /// The route is for another host.
     Host,
-    /// Only one of the two paths ends with a slash.
+    /// The route's path and the request's path differ only in a trailing slash.
     TrailingSlash,
     Listener,
     /// The route redirects to https, and the request already used it.
@@ -71,9 +71,9 @@ pub enum RouteMismatch {
     /// A query condition failed. Holds its index in `RouteMatcher::query`.
     Query(usize),
     PathRegex,
-    /// The route has this path in another letter case.
+    /// The route is case-sensitive, and its path differs from the request's only in letter case.
     Case,
-    /// A more specific route has this path in another letter case.
+    /// The route is skipped because a more specific, case-sensitive route has the request's path in another letter case.
     CaseOfOther,
 }
 
@@ -81,7 +81,7 @@ pub enum RouteMismatch {
 #[derive(Default)]
 pub struct RoutingTable {
     routes: Vec<Arc<Route>>,
-    /// The lookup index. Tables share it for as long as their routes keep their ids and matches.
+    /// The index for finding routes. Routing tables of successive configurations share it as long as the routes keep their ids and matches.
     index: Arc<TableIndex>,
     unrouted: UnroutedAnswers,
 }
@@ -132,7 +132,7 @@ impl TableIndex {
         index
     }
 
-    /// The trees of the patterns `NAME.*` that match a host, the longest first.
+    /// Returns the path trees of the host patterns `NAME.*` that match `host`, the longest pattern first.
     fn leading_of<'i>(&'i self, host: &str) -> impl Iterator<Item = &'i Trie> {
         host.rmatch_indices('.').filter_map(move |(at, _)| self.leading.get(&host[..at]))
     }
@@ -168,8 +168,8 @@ impl RoutingTable {
         self.index.positions[route.index] as usize
     }
 
-    /// Returns the position in this table of the route with the same `index` as `route`, which is from another table. That is often the
-    /// same route.
+    /// Returns the position in this routing table of the route with the same `Route::index` as `route`, which is from another table. Routes
+    /// keep their index across configuration changes, so that is often the same route.
     pub fn position_of_slot(&self, route: &Route) -> Option<usize> {
         self.index.positions.get(route.index).map(|position| *position as usize)
     }
@@ -225,7 +225,7 @@ impl RoutingTable {
         &self.routes
     }
 
-    /// The number of routes as they are written.
+    /// Returns the number of routes. A route with several matches counts once.
     pub fn len(&self) -> usize {
         self.index.ids.len()
     }
@@ -335,7 +335,8 @@ impl RoutingTable {
         (winner, others)
     }
 
-    /// Reports routes that would be candidates if the request had another host, or a different trailing slash.
+    /// Reports to `observer` the routes whose host and path would match if the request had another host, or if a trailing slash were added
+    /// or removed.
     pub fn report_near_misses(&self, request: &RoutingRequest<'_>, observer: &mut impl MismatchObserver) {
         let visited = |request: &RoutingRequest<'_>| {
             let mut visited = Vec::new();

@@ -15,7 +15,7 @@ const DOCUMENT_SECTIONS: [&str; 6] = ["service", "api", "queue", "processor", "r
 /// The role in which a configuration file and its includes are read. It decides which sections are allowed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileRole<'d> {
-    /// The node's own file, which may have everything.
+    /// The node's local configuration file, when it may have every section.
     Own,
     /// The node's own file, when routes and the other shared sections come from documents stored in the cluster.
     OwnBesideDocuments,

@@ -35,7 +35,7 @@ pub struct SharedDefinitions {
     pub(crate) providers: Vec<Definition<AuthProvider>>,
     pub(crate) processors: Vec<Definition<ProcessorDefinition>>,
     pub(crate) defaults: Option<DefaultsTable>,
-    /// The source files of these definitions, for the locations of problems.
+    /// The source files of these definitions, used to show where a configuration error is.
     pub(crate) texts: SourceTexts,
     pub(crate) has_cluster: bool,
     pub(crate) has_state_dir: bool,

@@ -280,7 +280,7 @@ impl SourceTexts {
 }
 
 impl SourceText {
-    /// Returns the number of a line, from 0, and its offset.
+    /// Returns the number of the line that contains the byte offset `at`, counted from 0, and the offset at which that line starts.
     fn line_of(&self, at: usize) -> (usize, usize) {
         let line = self.lines.partition_point(|begin| *begin as usize <= at) - 1;
         (line, self.lines[line] as usize)

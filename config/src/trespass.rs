@@ -29,9 +29,9 @@ pub fn trespasses(old: &GatewayConfig, new: &GatewayConfig, is_own: &dyn Fn(&str
     trespasses_of_undo(old, new, None, is_own)
 }
 
-/// Finds what a rollback of a configuration document to its state in `earlier` takes from others' documents, as [`trespasses`] does for a
-/// change. The rollback may take back requests that others' routes of that time have gained since, and may refer to what the document
-/// referred to then.
+/// Like [`trespasses`], describes how a change intrudes on other operators' configuration documents, but for a rollback of a document to
+/// its state in `earlier`. The rollback may take back requests that routes which already existed then have gained since, and may use the
+/// definitions that the document used then.
 pub fn trespasses_of_undo(
     old: &GatewayConfig,
     new: &GatewayConfig,
@@ -107,8 +107,8 @@ fn named(route: &Route) -> String {
     format!("route `{}` ({})", route.id, route.matcher.match_text)
 }
 
-/// Describes the requests that a route of an unchanged configuration document loses when another document changes: `HEAD` to a route that
-/// names it for the same path, or others through new listeners or another `path_case` from `[defaults]`.
+/// Describes the requests that a route of an unchanged configuration document loses when another document changes. It may lose `HEAD` to a
+/// route that names that method for the same path, or other requests because its listeners or the `path_case` from `[defaults]` change.
 fn lost_requests(before: &Route, now: &Route) -> Option<String> {
     let has_head = |route: &Route| route.matcher.methods.contains(&Method::HEAD);
     let lost = if has_head(before) && !has_head(now) {
@@ -134,7 +134,7 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Returns a route of another document that may lose requests to this one.
+    /// Returns a route of another operator's configuration document that may lose requests to `route`.
     fn overridden_by(&mut self, route: &Route) -> Option<&'a Route> {
         let candidates = self.others.competing(&route.matcher.host, &route.matcher.path, &mut self.comparisons);
         for other in candidates {

@@ -10,7 +10,7 @@ pub struct ByteSize(pub u64);
 /// A number of events per span of time: `100/s`, `5/min`, `1000/h`, `1/10s`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rate {
-    /// Events in each `per`. Never zero.
+    /// The number of events allowed in each interval `per`. Never zero.
     pub count: u64,
     /// The interval in which `count` events are allowed. Never zero.
     pub per: Duration,

@@ -27,7 +27,7 @@ pub enum ValueTemplatePart {
     Variable(RequestVariable),
     /// A claim of the caller's token.
     Claim(Arc<str>),
-    /// An attribute of the caller's client.
+    /// A named attribute of the authenticated client, written `{client.NAME}`.
     Attribute(Arc<str>),
     /// A field of the client certificate that an authentication provider has accepted.
     Certificate(CertificateField),

@@ -57,7 +57,7 @@ impl VaultSecret {
         self.0.split('/').nth(2).unwrap_or_default()
     }
 
-    /// The address of the secret's current version.
+    /// Returns the Key Vault URL of the secret without a version, which refers to its current version.
     pub(crate) fn without_version(&self) -> &str {
         self.0.match_indices('/').nth(4).map_or(&self.0, |(at, _)| &self.0[..at])
     }

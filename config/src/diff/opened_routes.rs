@@ -59,8 +59,8 @@ fn of_routes(judge: Judge<'_>) -> Vec<Arc<str>> {
     all.filter(|id| named.insert(Arc::clone(id))).collect()
 }
 
-/// Returns the ids of the API operations that lose protection although their route as a whole does not. An operation that one version of
-/// the route lacks is judged by the route's own settings.
+/// Returns the ids of the API operations whose access checks a configuration change weakens, although it does not weaken those of their
+/// route as a whole. If the old route `was` or the new route `is` lacks an operation, that route's general settings stand in for it.
 fn of_operations(judge: Judge<'_>, was: &Route, is: &Route) -> Vec<Arc<str>> {
     fn by_id(route: &Route) -> BTreeMap<&str, &Route> {
         route
@@ -103,8 +103,8 @@ fn of_change(judge: Judge<'_>) -> Vec<Arc<str>> {
     all
 }
 
-/// Returns the routes that lose protection, like [`of_routes`], and also the routes whose sample request went to a stricter route before,
-/// whatever their services are.
+/// Returns the routes whose access checks a configuration change weakens, like [`of_routes`]. Also builds a sample request from the match
+/// of each new or changed route, and reports if a stricter route got that request before, whatever the services of the two are.
 fn for_typical_requests(judge: Judge<'_>) -> Vec<Arc<str>> {
     let Judge { old, new, .. } = judge;
     let takes_protected = |is: &Arc<Route>| {

@@ -4,7 +4,7 @@ use super::{ResourceChanges, changes, routes_that_may_differ};
 use crate::{GatewayConfig, Route};
 use std::sync::Arc;
 
-/// The name listed among the changed routes if requests without a route get different errors.
+/// The name that a configuration diff lists among the changed routes if the error responses to requests that match no route have changed.
 const DEFAULTS: &str = "[defaults]";
 
 pub(super) fn route_changes(old: &GatewayConfig, new: &GatewayConfig) -> ResourceChanges {

@@ -27,7 +27,7 @@ const FACTOR_MAX: usize = 64;
 /// The most memory of a compiled regular expression, in bytes.
 const PATTERN_SIZE_MAX: usize = 1 << 20;
 
-/// The variable in which the standard macros collect their result.
+/// The accumulator variable in which CEL's standard macros, such as `all` and `map`, collect their result.
 const RESULT: &str = "@result";
 
 #[rustfmt::skip]

@@ -17,12 +17,12 @@ pub enum Input {
     Sent(SentValue),
 }
 
-/// One place at which an expression reads an input.
+/// One place in a CEL expression that reads a value of the request, such as `query.a`.
 #[derive(Clone, Debug)]
 pub struct InputRead {
     pub input: Input,
     pub form: InputForm,
-    /// The byte range of the read in the text of the expression.
+    /// The byte range in the CEL expression's source text at which the request value is read.
     pub(crate) range: Range<usize>,
 }
 
@@ -31,7 +31,7 @@ pub enum InputForm {
     Value,
     /// A test for presence: `has(query.a)` or `'a' in query`.
     Presence,
-    /// An optional read: `query.?a`.
+    /// A read with CEL's optional syntax, `query.?a`, which does not fail if the request lacks the value.
     Optional,
 }
 
@@ -52,7 +52,7 @@ pub trait RequestInputs: Sync {
     fn read(&self, input: &Input) -> InputValue<'_>;
 }
 
-/// The top-level names in expressions that have members, as in `query.a`.
+/// The top-level names in CEL expressions whose members are values of the request, such as `query` in `query.a`.
 pub(super) const GROUPS: [&str; 7] = ["path", "query", "headers", "cookie", "claim", "client", "cert"];
 
 pub(super) const PLAIN: [(&str, Input); 13] = [
@@ -76,7 +76,8 @@ impl Input {
         PLAIN.into_iter().find(|(known, _)| *known == name).map(|(_, input)| input)
     }
 
-    /// Returns the input for member `name` of one of the [`GROUPS`]. The error says what would be valid.
+    /// Returns the request value that `group.name` reads in a CEL expression, where `group` is one of the [`GROUPS`], such as `query`. The
+    /// error says which names would be valid.
     pub(super) fn member(group: &str, name: &str) -> Result<Self, String> {
         Ok(match group {
             "path" => Self::Capture(name.into()),

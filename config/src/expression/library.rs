@@ -28,7 +28,7 @@ pub(super) const INPUT: &str = "@i";
 /// The prefix of the numbered CEL identifiers that are generated for regular expressions.
 pub(super) const PATTERN: &str = "@p";
 
-/// The bytes of work that each entry of a list or map counts as, in addition to its content.
+/// The bytes that each entry of a list or map adds to the cost of a CEL evaluation, in addition to the size of its content.
 const ENTRY_SIZE: usize = 16;
 
 pub(super) static LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| {

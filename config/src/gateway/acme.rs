@@ -10,7 +10,7 @@ pub const ACME_CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct AcmeConfig {
     pub directory: Arc<str>,
-    /// E-mail addresses, without `mailto:`.
+    /// The contact e-mail addresses of the ACME account, without `mailto:`.
     pub contact: Vec<Arc<str>>,
     /// PEM file with the trusted CAs; `None` means those of the system.
     pub ca: Option<PathBuf>,

@@ -26,12 +26,12 @@ pub struct AdminToken {
     pub name: Arc<str>,
     pub token: Secret,
     pub roles: Vec<AdminRole>,
-    /// Patterns of the documents to which `config-admin` is confined. `None` means all documents.
+    /// Name patterns of the configuration documents that this token may change with the role `config-admin`. `None` means all documents.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub documents: Option<Vec<Arc<str>>>,
 }
 
-/// Gives roles to operators whose token has these claims.
+/// A rule that grants admin API roles to the operators whose token has certain claims.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct OperatorRule {
     /// The auth provider that verifies the operator's token.
@@ -39,26 +39,27 @@ pub struct OperatorRule {
     /// The values that the operator's token must have, by claim name.
     pub claims: BTreeMap<Arc<str>, RequiredValues>,
     pub roles: Vec<AdminRole>,
-    /// Patterns of the documents to which `config-admin` is confined. `None` means all documents.
+    /// Name patterns of the configuration documents that these operators may change with the role `config-admin`. `None` means all
+    /// documents.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub documents: Option<Vec<Arc<str>>>,
 }
 
-/// What an operator may do.
+/// A role that determines what an operator may do through the admin API.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AdminRole {
-    /// Reads `/metrics` only.
+    /// The admin role that may only read `/metrics`.
     Metrics,
-    /// Reads all endpoints of the admin API.
+    /// The admin role that may read everything in the admin API except tokens and the audit log.
     Viewer,
     /// The admin role that manages clients and API keys.
     ClientAdmin,
-    /// Changes the documents of the cluster's configuration, and reads all endpoints of the admin API.
+    /// The admin role that may change the configuration documents stored in the cluster, and has the rights of `Viewer`.
     ConfigAdmin,
-    /// Controls nodes and reads all endpoints of the admin API.
+    /// The admin role that may control nodes, and has the rights of `Viewer`.
     Operator,
-    /// Has all rights.
+    /// The admin role with all rights.
     Admin,
 }
 
@@ -98,7 +99,7 @@ impl fmt::Display for AdminRole {
     }
 }
 
-/// The maximum number of document patterns of one token or operator.
+/// The maximum number of name patterns in the `documents` list that restricts an admin token or operator to some configuration documents.
 const PATTERNS_MAX: usize = 32;
 
 /// The maximum length of a document pattern, in bytes.
@@ -113,7 +114,8 @@ pub(crate) fn check_document_pattern(pattern: &str) -> Result<(), String> {
     Err(format!("an entry of `documents` is a name in which `*` stands for any characters, as in \"orders*\", not {pattern:?}"))
 }
 
-/// Checks that an operator with these roles can be confined to these documents. The error says what would be right.
+/// Checks that an operator with these roles can be restricted to the configuration documents that match the patterns in `documents`. The
+/// error says how to correct the settings.
 pub fn check_confinement(roles: &[AdminRole], documents: &[Arc<str>]) -> Result<(), String> {
     if roles.contains(&AdminRole::Admin) {
         return Err("`documents` cannot confine the role `admin`, which makes tokens; use `config-admin` in its place".into());

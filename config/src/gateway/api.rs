@@ -13,7 +13,7 @@ use std::{
 #[derive(Clone, Debug, Serialize)]
 pub struct ApiConfig {
     pub name: Arc<str>,
-    /// The places in a request that may name the version. The first that names one wins.
+    /// The places in a request, such as its path or a header, that may name the API version. The first that names one wins.
     #[serde(rename = "from")]
     pub sources: Vec<VersionSource>,
     /// Index of the version for callers that name none.
@@ -46,7 +46,7 @@ impl ApiVersion {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VersionSource {
-    /// The segment `{version}` of a route's match.
+    /// The API version is in the path segment that `{version}` captures in the route's match.
     Path,
     Header(HeaderName),
     Query(Arc<str>),

@@ -20,13 +20,16 @@ pub struct AuthProvider {
     /// Cookie that may contain the API key or token instead, or that has the session of a login.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cookie: Option<Arc<str>>,
-    /// Plan of callers whose credential and client have none.
+    /// The default plan, for callers whose credential and client have none. A plan is a name by which limits select the callers that they
+    /// apply to.
     pub plan: Option<Arc<str>>,
     pub mode: LimitMode,
-    /// How long keys are accepted while a whole region is unreachable and may have revoked them. `None` means forever.
+    /// How long API keys are still accepted while a whole region, which may have revoked them, is unreachable. For a browser login, how
+    /// long a session stays valid while its expired token cannot be refreshed. `None` means forever.
     #[serde(serialize_with = "super::serialize_duration_or_forever")]
     pub stale_ok: Option<Duration>,
-    /// Whether endpoints receive the API key. Serialized only if true, for the same reason as `method`.
+    /// Whether endpoints receive the API key. Serialized only if true, because nodes compare a hash of the settings and older nodes lack
+    /// this field.
     #[serde(rename = "forward", skip_serializing_if = "std::ops::Not::not")]
     pub forwards_key: bool,
     /// How the credential is verified. Not serialized for API keys: nodes compare a hash of the settings, and older nodes know no other
@@ -68,15 +71,15 @@ impl AuthProvider {
     }
 }
 
-/// How the providers of a route decide together.
+/// How many of a route's authentication providers have to accept a caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AuthRule {
-    /// One provider has to accept the caller.
+    /// At least one of the route's authentication providers has to accept the caller.
     Any,
-    /// Every provider has to accept the caller.
+    /// Every authentication provider of the route has to accept the caller.
     All,
-    /// As `Any`, but a caller without any credential passes.
+    /// A caller without any credential passes. Any other has to be accepted by at least one of the route's authentication providers.
     Optional,
 }
 
@@ -163,8 +166,8 @@ pub struct TokenPolicy {
     /// Whether tokens without `exp` are accepted. Serialized only if set, so that nodes of earlier versions compute the same revision.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_exp_optional: bool,
-    /// Whether the policy is for a login's tokens. These come from the issuer itself and only once, so they may be longer and are not
-    /// cached.
+    /// Whether the policy verifies the tokens of an OpenID Connect browser login. These come from the issuer itself and only once, so they
+    /// may be longer than other tokens and are not cached.
     #[serde(skip)]
     pub is_of_login: bool,
     /// Whether the caller's JWT is forwarded to upstream endpoints.
@@ -218,7 +221,7 @@ impl TokenAlgorithm {
 pub enum TokenKeySource {
     /// The issuer's OpenID configuration names the address of its key set (OpenID Connect Discovery, section 4).
     Discovery(Arc<str>),
-    /// Like `Discovery`, but with the full URL of the OpenID configuration.
+    /// The full URL of the issuer's OpenID discovery document, which names the URL of the key set.
     Configuration(Arc<str>),
     /// The address of a key set.
     Url(Arc<str>),
@@ -300,7 +303,7 @@ impl EntraCloud {
     }
 }
 
-/// A service that decides about requests, and what it gets and returns.
+/// The settings of an external authorisation service: where it is, which request headers it receives, and how its response is used.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct ExternalAuthPolicy {
     pub protocol: ExternalAuthProtocol,
@@ -321,10 +324,11 @@ pub struct ExternalAuthPolicy {
     /// Where callers without a session are sent in place of a bare 401. `{url}` is the address that they asked for and `{path}`
     /// its path and query, both escaped. `{location}` is the `Location` of the 401.
     pub login: Option<Arc<str>>,
-    /// Whether scripts and API clients are redirected to `login`, too.
+    /// Whether scripts and API clients that the auth service refuses with 401 are also redirected to `login`. Otherwise only browsers that
+    /// open a page are.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub login_for_all: bool,
-    /// The bearer token that OPA asks for.
+    /// The bearer token with which shoal authenticates to Open Policy Agent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<Secret>,
     pub ca: Option<PathBuf>,

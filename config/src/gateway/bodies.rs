@@ -8,7 +8,7 @@ use http::Method;
 use serde::Serialize;
 use std::sync::Arc;
 
-/// The largest body that is read whole, whatever a route says.
+/// The maximum size in bytes of a body that is read into memory as a whole, whatever limit a route sets.
 pub const WHOLE_BODY_MAX: u64 = 64 << 20;
 
 /// One step in transforming a request or response body. Each step gets the result of the previous one.
@@ -89,7 +89,7 @@ pub struct RouteDocument {
     pub route: RouteId,
 }
 
-/// The variants of a route for the OpenAPI operations that its match can reach.
+/// The copies of a route that serve single OpenAPI operations: one for each operation whose requests the route can match.
 #[derive(Clone, Debug)]
 pub struct RouteOperations {
     pub document: Arc<RouteDocument>,
@@ -122,7 +122,7 @@ impl RouteDocument {
 }
 
 impl RouteOperations {
-    /// The position in `routes` of the operation with this index in the document.
+    /// Returns the position in `routes` of the route for the operation that has this index in the OpenAPI document.
     pub fn position(&self, index: usize) -> Option<usize> {
         self.routes.binary_search_by_key(&Some(index), |route| route.operation.as_ref().map(|operation| operation.index)).ok()
     }
@@ -153,8 +153,8 @@ impl Route {
         self.cache.is_some() || self.inner_routes().any(|inner| inner.cache.is_some())
     }
 
-    /// Returns a matcher for the requests that callers send for this route's operation. It may match more, as where `request.path` hides
-    /// their paths.
+    /// Returns a matcher for the requests that callers send for this route's OpenAPI operation. It may match more requests, for example if
+    /// `request.path` replaces the path, so that the callers' paths cannot be derived from the operation's.
     pub(crate) fn operation_matcher(&self) -> Option<RouteMatcher> {
         let operation = self.operation.as_ref()?;
         let mut matcher = RouteMatcher::clone(&self.matcher);

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 /// How a route caches responses, from its `cache` key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct CachePolicy {
-    /// How long a response is fresh if its endpoint does not say.
+    /// How long a cached response is fresh if the endpoint's response headers give no lifetime.
     #[serde(serialize_with = "serialize_duration_or_none")]
     pub ttl: Option<Duration>,
     /// The `ttl` for specific statuses. `ttl` itself applies to the other statuses that HTTP lets a cache store by default.
@@ -20,7 +20,8 @@ pub struct CachePolicy {
     #[serde(serialize_with = "super::header_names")]
     pub vary: Vec<HeaderName>,
     pub tags: Vec<ValueTemplate>,
-    /// How long a stale response may be served. This field and the next apply where a response has no directive of the same name.
+    /// How long a stale response may be served while it is revalidated. Like `stale_if_error`, it applies only if the response has no
+    /// `Cache-Control` directive of that name.
     #[serde(serialize_with = "serialize_duration")]
     pub stale_while_revalidate: Duration,
     #[serde(serialize_with = "serialize_duration")]
@@ -31,15 +32,16 @@ fn serialize_ttls<S: Serializer>(ttls: &BTreeMap<u16, Duration>, s: S) -> Result
     s.collect_map(ttls.iter().map(|(status, ttl)| (status.to_string(), crate::format_duration(*ttl))))
 }
 
-/// Which callers get the same stored response.
+/// Which callers share a cached response.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum CacheSharing {
-    /// On a route without authentication, all callers share a response, unless a request has a credential for the endpoint.
+    /// On a route without authentication, all callers share a cached response, unless a request carries a credential that is meant for the
+    /// upstream endpoint.
     #[default]
     Anonymous,
     Caller,
     Client,
-    /// Callers whose tokens have the same value of this claim.
+    /// Callers share a cached response if their tokens have the same value of this claim.
     Claim(Arc<str>),
     All,
 }

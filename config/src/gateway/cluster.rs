@@ -12,15 +12,16 @@ pub struct ClusterConfig {
     /// Address at which other nodes reach this one. Port 0 stands for the port that `bind` gets from the system.
     pub advertise: SocketAddr,
     pub join: Vec<SeedAddress>,
-    /// How long others remember this node once it is gone without having left.
+    /// How long the other nodes remember this node as a cluster member after it disappears without announcing that it leaves.
     pub forget_after: Duration,
     /// Join token for a node without a certificate.
     pub token: Option<Secret>,
-    /// The CA of the node's region with the cluster's secrets, for nodes that sign their own certificate.
+    /// A secret that contains the CA of the node's region and the secrets that all nodes share. A node that has it signs its own
+    /// certificate.
     pub authority: Option<Secret>,
     /// Certificates from a CA other than the cluster's.
     pub tls: Option<ClusterTls>,
-    /// The keyring, required with `tls`.
+    /// The keyring: the secrets that all nodes of the cluster share. Required if `tls` is set.
     pub secrets: Option<Secret>,
     pub place: SourceLocation,
 }

@@ -17,8 +17,8 @@ pub struct ConfigSettings {
 }
 
 impl ConfigSettings {
-    /// Whether two `[config]` sections differ in a way that has an effect. `allow` has none while the node serves its own file, although it
-    /// does apply to a proposed configuration that is checked there.
+    /// Whether two `[config]` sections differ in a way that affects the running node. `[[config.allow]]` is ignored while the node serves
+    /// its own file instead of the cluster's documents, although it does apply to a proposed configuration that is checked on the node.
     pub(crate) fn differs_in_effect(&self, other: &Self) -> bool {
         let Self { source, trial, allowances } = self;
         (source, trial) != (&other.source, &other.trial) || *source == ConfigOrigin::Cluster && *allowances != other.allowances

@@ -42,18 +42,18 @@ pub struct OAuthClient {
     pub secret_in: SecretPlace,
     pub scopes: Vec<Arc<str>>,
     pub audience: Option<Arc<str>>,
-    /// The `resource` of the token request. Not described unless it is set, like `parameters`: nodes compare a hash of the description, and
-    /// earlier releases have neither.
+    /// The `resource` parameter of the OAuth token request. Serialized only if set, like `parameters`: nodes compare a hash of the
+    /// serialized settings, and earlier releases have neither field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resource: Option<Arc<str>>,
-    /// Further fields of the request for a token.
+    /// Additional parameters of the OAuth token request.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<Arc<str>, TokenParameter>,
     /// PEM file with the CAs of the token endpoint. `None` means the system's.
     pub ca: Option<PathBuf>,
 }
 
-/// The value of a further field of a request for a token.
+/// The value of an additional parameter of an OAuth token request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(untagged)]
 pub enum TokenParameter {
@@ -87,21 +87,23 @@ pub struct ManagedIdentity {
 /// An application of Microsoft Entra ID that trusts the tokens of another issuer, such as a Kubernetes cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct WorkloadIdentity {
-    /// The Entra ID authority as written, or the default. Requests go to [`Self::authority_in_effect`].
+    /// The Entra ID authority from the configuration file, or the default. Azure's environment variables may replace it, so token requests
+    /// use [`Self::authority_in_effect`].
     pub authority: Arc<str>,
     pub tenant: Arc<str>,
     pub client_id: Arc<str>,
-    /// The token file as written, or the default. The node reads [`Self::token_file_in_effect`].
+    /// The path of the identity token file from the configuration, or the default. Azure's environment variables may replace it, so the
+    /// node reads [`Self::token_file_in_effect`].
     pub token_file: PathBuf,
     pub scopes: Vec<Arc<str>>,
     pub ca: Option<PathBuf>,
-    /// The values from Azure's environment variables. They are no part of the revision, because the AKS webhook gives each pod another
-    /// path.
+    /// The values from Azure's environment variables. They are left out of the configuration's revision hash, because the AKS webhook gives
+    /// each pod a different token path.
     #[serde(skip_serializing_if = "WorkloadEnvironment::is_empty")]
     pub from_environment: WorkloadEnvironment,
 }
 
-/// What Azure's variables say about the keys of a workload identity that the file leaves out.
+/// The workload identity settings that are taken from Azure's environment variables because the configuration file leaves them out.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct WorkloadEnvironment {
     pub authority: Option<Arc<str>>,
@@ -113,7 +115,8 @@ impl WorkloadIdentity {
         self.from_environment.authority.as_ref().unwrap_or(&self.authority)
     }
 
-    /// The file with the token of the other issuer. It is read for each exchange, because the token in it is replaced.
+    /// Returns the path of the file with the workload's own token, which is exchanged for an Entra ID token. The file is read for each
+    /// exchange, because the token in it is rotated.
     pub fn token_file_in_effect(&self) -> &Path {
         self.from_environment.token_file.as_ref().unwrap_or(&self.token_file)
     }

@@ -19,7 +19,8 @@ pub(crate) struct UndescribedKeys<'r> {
     /// The request rewrite, whose secret header and query values the route's JSON description masks.
     pub(crate) request: &'r RequestRewrite,
     pub(crate) response: &'r ResponseRewrite,
-    /// The route's rules. Its JSON description masks conditions that have a value from a variable.
+    /// The route's rarely used settings, including its CEL conditions. The route's JSON description masks conditions that have a value from
+    /// an environment variable or a local file.
     pub(crate) rules: &'r Option<Arc<RouteRules>>,
     /// The route's timeouts. Its JSON description does not say whether `first_byte` is set explicitly.
     pub(crate) deadlines: &'r Option<Box<Deadlines>>,
@@ -40,8 +41,9 @@ impl Route {
         (described, rest)
     }
 
-    /// The one list of a route's keys for `config show`, the revision and reloads. No pattern here has `..`, so that a new field does not
-    /// compile until it is described, is among the [`UndescribedKeys`], or follows from other fields.
+    /// Returns the route's JSON description and the settings that it masks or omits, for `config show`, the revision hash and reloads.
+    /// Structs are destructured without `..`, so that a new field does not compile until it is described, is among the [`UndescribedKeys`],
+    /// or is marked as following from other fields.
     fn described_and_rest(&self) -> (Value, UndescribedKeys<'_>) {
         let Self {
             id,
@@ -307,8 +309,8 @@ const POLICY_KEYS: [&str; 17] = [
 ];
 
 impl RouteOperations {
-    /// Describes a route's OpenAPI operations. Their routes share most keys, so only operations with settings are shown, and only what
-    /// those can change.
+    /// Describes a route's OpenAPI operations as JSON. They inherit most settings from the route, so only operations with settings of their
+    /// own are listed, and only with the keys that an operation can override.
     fn describe(&self) -> Value {
         let mut described = json!(self.document.used);
         described["of_service"] = json!(self.document.is_of_service);

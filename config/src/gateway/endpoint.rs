@@ -22,7 +22,7 @@ pub struct Endpoint {
     pub region: Option<Arc<str>>,
     /// The endpoint's zone. `None` means the node's zone.
     pub zone: Option<Arc<str>>,
-    /// Endpoints with a higher number are used when those with lower numbers cannot carry the load.
+    /// The endpoint's failover priority. Endpoints with a higher number are used when those with lower numbers cannot carry the load.
     pub priority: u16,
     /// Whether the endpoint gets no new requests.
     pub drain: bool,
@@ -34,7 +34,8 @@ impl Endpoint {
         Self { tls, host, port, weight: 1, region: None, zone: None, priority: 0, drain: false }
     }
 
-    /// Returns the endpoint without weight, priority, place and drain state: only what its connections depend on.
+    /// Returns a copy with only what connections to the endpoint depend on: TLS, host and port. Weight, priority, region, zone and drain
+    /// state have their defaults.
     pub fn identity(&self) -> Self {
         Self::new(self.tls, Arc::clone(&self.host), self.port)
     }

@@ -70,7 +70,7 @@ impl fmt::Display for DescriptorEntry {
 }
 
 impl FixedVerdict {
-    /// Returns the word that is shown in place of a rate for a limit with this fixed verdict.
+    /// Returns what a limit that always allows or always denies admits, `everything` or `nothing`. The word is shown in place of a rate.
     pub fn allows(self) -> &'static str {
         match self {
             Self::Allow => "everything",

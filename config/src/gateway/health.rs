@@ -38,14 +38,14 @@ pub enum ProbeKind {
         host: Option<HeaderValue>,
         /// The response statuses with which a probe passes. Never empty.
         statuses: Vec<StatusRange>,
-        /// Text that the first part of the body must contain.
+        /// Text that the first part of the response body must contain for the health probe to pass.
         body: Option<Arc<str>>,
     },
     /// A probe that only opens a connection, including the TLS handshake.
     Tcp,
     /// `grpc.health.v1.Health/Check`.
     Grpc {
-        /// Service name in the request; empty for the endpoint as a whole.
+        /// The service name in the gRPC health check request. Empty asks about the endpoint as a whole.
         service: Arc<str>,
     },
 }
@@ -78,7 +78,8 @@ pub struct OutlierPolicy {
     pub consecutive_gateway_failure: u32,
     /// The number of consecutive connection failures (not connected, timed out, or response broken off) that eject an endpoint; 0 is off.
     pub consecutive_local_origin_failure: u32,
-    /// How often success rates are compared, and after what time one ejection is forgotten.
+    /// How often the success rates of endpoints are compared. Each interval without a new ejection also reduces an endpoint's count of
+    /// ejections by one.
     #[serde(serialize_with = "serialize_duration")]
     pub interval: Duration,
     /// Length of the first ejection; the second in a row takes twice as long, the third three times.
@@ -86,41 +87,42 @@ pub struct OutlierPolicy {
     pub base_ejection_time: Duration,
     #[serde(serialize_with = "serialize_duration")]
     pub max_ejection_time: Duration,
-    /// Random extension of an ejection, as a share of it.
+    /// The maximum random extension of an endpoint's ejection time, as a fraction of that time.
     pub max_ejection_time_jitter: Ratio,
-    /// Share of the service's endpoints that may be out at the same time.
+    /// The maximum share of the service's endpoints that may be ejected at the same time.
     pub max_ejection_percent: Ratio,
-    /// Number of endpoints that failed requests never eject.
+    /// The minimum number of endpoints that stay in use even if their requests fail.
     pub min_healthy: u32,
-    /// Endpoints with enough requests that are needed to compare success rates.
+    /// The minimum number of endpoints that must have had `success_rate_request_volume` requests before success rates are compared.
     pub success_rate_minimum_hosts: u32,
     pub success_rate_request_volume: u32,
-    /// Distance below the mean at which an endpoint is ejected, in thousandths of a standard deviation.
+    /// How far an endpoint's success rate must be below the mean for it to be ejected, in thousandths of a standard deviation.
     pub success_rate_stdev_factor: u32,
     /// Share of failed requests per interval at which an endpoint is ejected; `None` is off.
     pub failure_percentage_threshold: Option<Ratio>,
     pub failure_percentage_minimum_hosts: u32,
     pub failure_percentage_request_volume: u32,
-    /// Whether passed probes end an ejection early.
+    /// Whether passed active health checks end an endpoint's ejection early.
     pub successful_active_health_check_uneject_host: bool,
 }
 
 /// Limits on requests in flight, and when an endpoint gets no requests at all.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct BreakerPolicy {
-    /// Requests in flight to all endpoints; `None` is unlimited.
+    /// The maximum number of requests in flight to all endpoints of the service together. `None` is unlimited.
     pub max_requests: Option<u32>,
-    /// Requests in flight to one endpoint; `None` is unlimited.
+    /// The maximum number of requests in flight to one endpoint. `None` is unlimited.
     pub max_requests_per_endpoint: Option<u32>,
-    /// Requests that may wait for a connection.
+    /// The maximum number of requests that may wait for a connection to an endpoint.
     pub max_waiting: u32,
     /// The error rate at which an endpoint's circuit breaker opens. `None` if failed requests never open it.
     pub errors: Option<ErrorRatePolicy>,
-    /// Requests that an endpoint must answer successfully before it gets its full share again, also after an ejection. At least 1.
+    /// The number of test requests that an endpoint must answer successfully, after its circuit breaker was open or it was ejected, before
+    /// it gets its full share of requests again. At least 1.
     pub half_open: u32,
 }
 
-/// When the breaker of an endpoint opens, and for how long.
+/// The error rate at which an endpoint's circuit breaker opens, and how long it stays open.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct ErrorRatePolicy {
     /// The share of failed requests at which the circuit breaker opens. Never zero.

@@ -22,9 +22,10 @@ pub struct KeyVaultConfig {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VaultIdentity {
-    /// The identity written in `credentials`, which also names the resource that its tokens are for.
+    /// The Azure identity that is configured in `credentials`. That setting also names the resource that its access tokens are for.
     Written(UpstreamCredentials),
-    /// The identity that Azure's environment variables name. The resource of its tokens follows from each vault.
+    /// The identity that Azure's environment variables name. The resource for which access tokens are requested is derived from each
+    /// vault's address.
     Found(UpstreamCredentials),
 }
 

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc};
 pub struct KubernetesConfig {
     /// The URL of the API server, such as `https://10.0.0.1:443`.
     pub server: Arc<str>,
-    /// File with the token of a service account.
+    /// The file with the service account token with which the node authenticates to the Kubernetes API server.
     pub token: PathBuf,
     /// PEM file with the CA of the API server.
     pub ca: PathBuf,
@@ -80,13 +80,14 @@ pub struct ObjectSettings {
     pub secret_namespaces: Vec<Arc<str>>,
     /// The maximum number of routes of one namespace.
     pub namespace_routes: usize,
-    /// The entries of `[[config.allow]]` that are written for Kubernetes objects.
+    /// The files, environment variables and other resources of the node that `[[config.allow]]` lets Kubernetes objects use.
     #[serde(skip)]
     pub allowances: Arc<Allowances>,
 }
 
 impl ObjectSettings {
-    /// The namespace of shoal's pods, as far as the settings name it.
+    /// Returns the namespace of shoal's pods, taken from the Services that the settings name for Gateways or Ingresses. `None` if they name
+    /// none.
     pub fn own_namespace(&self) -> Option<&Arc<str>> {
         let of_ingresses = || self.ingress.as_ref()?.service.as_ref().map(|service| &service.namespace);
         self.gateway.as_ref().map(|gateway| &gateway.service_namespace).or_else(of_ingresses)
@@ -98,7 +99,8 @@ pub struct GatewayApiSettings {
     pub class: Arc<str>,
     /// The namespaces in which Gateways are served. Empty means all.
     pub namespaces: Vec<Arc<str>>,
-    /// The template for the listeners of Gateways. Its addresses have the first port of their range.
+    /// The template for the listeners of Kubernetes Gateways. Its bind addresses have the first port of the range that is reserved for
+    /// these listeners.
     pub listener: ListenerConfig,
     /// The namespace in which the Services for Gateways are created.
     pub service_namespace: Arc<str>,

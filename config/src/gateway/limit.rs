@@ -14,10 +14,12 @@ pub struct Limit {
     pub burst: u64,
     /// If set, requests are counted per calendar window. `rate` and `burst` then describe the longest such window.
     pub quota: Option<Quota>,
-    /// If set, requests in flight are counted. `burst` then has the same number, and `rate` has no meaning.
+    /// If set, this is a concurrency limit with this maximum of requests in flight. `burst` then has the same number, and `rate` has no
+    /// meaning.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub concurrent: Option<u64>,
-    /// Whether, for a concurrency limit, each node uses only the slots that were granted to it. Meant for work that can wait for a grant.
+    /// Whether, for a concurrency limit, each node admits only as many requests at once as the cluster has granted to it. Meant for work
+    /// that can wait for a grant, such as queue deliveries.
     #[serde(skip)]
     pub is_exact: bool,
     /// Time zone in which the windows of the quota begin.
@@ -28,7 +30,8 @@ pub struct Limit {
     /// The condition under which the limit applies. If set, requests for which it is false are not limited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub when: Option<Arc<Expression>>,
-    /// The limits that replace this one where their `when` holds: a name, or a prefix followed by `*`.
+    /// A name, or a name prefix followed by `*`, of other limits. Such a limit replaces this one for the requests that meet its `when`
+    /// condition.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub yields_to: Option<Arc<str>>,
     pub mode: LimitMode,
@@ -38,15 +41,15 @@ pub struct Limit {
     /// The settings of a strict limit. `None` if each node decides by itself, without waiting.
     pub strict: Option<StrictMode>,
     pub partitioned: PartitionPolicy,
-    /// If set, the limit counts descriptors of Envoy, and `key` is empty.
+    /// If set, the limit counts the matching descriptors in calls of Envoy's rate limit filter, and `key` is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub envoy: Option<Arc<EnvoyMatch>>,
     pub place: SourceLocation,
 }
 
 impl Limit {
-    /// Whether `other` replaces this limit for requests that meet the `when` of `other`. Both must be in one file, so another author cannot
-    /// write such a limit.
+    /// Whether the limit `other` replaces this one for requests that meet its `when` condition. Both must be defined in the same file, so
+    /// that the author of another file cannot override this limit.
     pub fn is_replaced_by(&self, other: &Self) -> bool {
         let name = other.name.as_str();
         let names = |pattern: &Arc<str>| pattern.strip_suffix('*').map_or(**pattern == *name, |start| name.starts_with(start));
@@ -115,7 +118,7 @@ pub enum LimitBackend {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct StrictMode {
     pub within: StrictScope,
-    /// Longest time that a request waits for the decision.
+    /// The longest time that a request waits for the node that decides whether the strict limit admits it.
     #[serde(serialize_with = "super::serialize_duration")]
     pub wait: Duration,
 }
@@ -134,11 +137,11 @@ pub enum StrictScope {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PartitionPolicy {
-    /// Each node admits its share of the limit, which grows once the unreachable members count as dead.
+    /// During a network partition, each node admits its share of the limit. The share grows once the unreachable nodes count as dead.
     Share,
     /// Each node admits only its share of the limit, however long the partition lasts.
     Keep,
-    /// Each node admits the whole limit.
+    /// During a network partition, each node admits the whole limit.
     Local,
     /// Nodes that a network partition cuts off from the deciding node admit no requests. For strict limits only.
     Deny,
@@ -148,7 +151,7 @@ pub enum PartitionPolicy {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LimitScope {
-    /// Each node counts by itself.
+    /// Each node enforces the limit by itself, counting only its own requests.
     Node,
     /// All nodes of the cluster.
     Cluster,
@@ -162,7 +165,7 @@ pub enum KeyPart {
     ClientIp,
     /// The client that the request's credential belongs to.
     Client,
-    /// The credential itself: an API key, or what a token says of its subject.
+    /// The id of the caller's credential, such as that of its API key or the subject of its token.
     ApiKey,
     /// A claim of the caller's token.
     Claim(Arc<str>),

@@ -24,7 +24,7 @@ pub struct ListenerConfig {
     /// Whether this listener answers the calls of Envoy's rate limit filter.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub serve_envoy_ratelimit: bool,
-    /// Whether clients and users get tokens on this listener.
+    /// Whether this listener serves the OAuth token endpoint, at which clients and users get access tokens from shoal.
     pub serve_auth: bool,
     /// Whether this listener serves the keys that verify tokens of the cluster. `serve_auth` includes it.
     pub serve_jwks: bool,
@@ -64,11 +64,12 @@ impl Default for HttpsRedirect {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UnderscoreRule {
-    /// The header is removed, as nginx does.
+    /// A request header with an underscore in its name is removed, as nginx does.
     Drop,
-    /// The header is passed on, unless it imitates a header that only shoal may set.
+    /// A request header with an underscore in its name is passed on, unless it imitates a header that only shoal may set, as
+    /// `X_Forwarded_For` does.
     Keep,
-    /// The request is answered 400.
+    /// A request with an underscore in a header name is refused with 400.
     Reject,
 }
 
@@ -147,7 +148,8 @@ impl ListenerTls {
 /// another's host.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct HostCertificates {
-    /// The certificates of each host. A host without any refuses the handshake. The content of a path never changes.
+    /// The certificate files of each host. TLS handshakes for a host without any are refused. A given file path always has the same
+    /// content.
     pub hosts: Vec<(HostPattern, Vec<CertificateFiles>)>,
     /// Whether a connection for one of these hosts may carry requests for another.
     pub share_connections: bool,
@@ -182,7 +184,7 @@ pub fn is_bind_conflict(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() == b.port() && a.port() != 0 && family && includes
 }
 
-/// A cipher suite that listeners have.
+/// A TLS cipher suite that shoal's listeners support.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(into = "&str")]
 pub struct CipherSuite {

@@ -10,7 +10,7 @@ pub const LOGIN_COOKIE_PREFIX: &str = "shoal-login-";
 /// The maximum lifetime of a session. The revocation of a session is kept no longer.
 pub const SESSION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The placeholder in a logout parameter for the URL of the `done` page.
+/// The placeholder in a parameter of the issuer's logout URL that is replaced by the URL of shoal's `done` page, which follows a logout.
 pub const DONE_PLACEHOLDER: &str = "{done}";
 
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -21,7 +21,7 @@ pub struct LoginPolicy {
     pub client_secret: Option<Secret>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_assertion: Option<ClientAssertion>,
-    /// The address of the issuer's configuration, if that is not below `issuer`.
+    /// The URL of the issuer's OpenID discovery document. `None` means the standard path below `issuer`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub discovery: Option<Arc<str>>,
     #[serde(skip_serializing_if = "LogoutPolicy::is_default")]
@@ -32,7 +32,7 @@ pub struct LoginPolicy {
     pub parameters: BTreeMap<Arc<str>, Arc<str>>,
     #[serde(serialize_with = "super::serialize_duration")]
     pub session: Duration,
-    /// The path prefix of the login's pages, without a trailing slash.
+    /// The path prefix of the browser login's own paths, such as `callback` and `logout`, without a trailing slash.
     pub path: Arc<str>,
     pub asks_userinfo: bool,
     /// The policy that verifies ID tokens and logout tokens. Its `forward` applies to the access token.
@@ -54,7 +54,7 @@ pub enum ClientAssertion {
     },
 }
 
-/// How a logout goes on at the issuer.
+/// The settings for logging a browser out at the OpenID Connect issuer, and for where it ends up afterwards.
 #[derive(Clone, PartialEq, Default, Debug, Serialize)]
 pub struct LogoutPolicy {
     /// The issuer's logout URL. `None` means the one in the issuer's configuration.
@@ -75,7 +75,7 @@ pub fn issuer_host(issuer: &str) -> &str {
     issuer.split('/').nth(2).unwrap_or_default()
 }
 
-/// The cloud and the tenant of an issuer of Entra ID.
+/// Returns the Azure cloud and the tenant in the URL of an Entra ID issuer, or `None` for any other issuer.
 pub fn entra_tenant(issuer: &str) -> Option<(EntraCloud, &str)> {
     let mut parts = issuer.strip_prefix("https://")?.split('/');
     let host = parts.next()?;
@@ -117,7 +117,7 @@ impl LoginPolicy {
         }
     }
 
-    /// Returns the claims of a session that requests to `route` may read. A claim may occur twice.
+    /// Returns the token claims that a login session has to hold because requests to `route` may read them. A claim may occur twice.
     pub fn claims_for<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = ClaimUse<'a>> {
         let names = &self.tokens.claims;
         let roles = names.roles.as_deref().unwrap_or("roles");

@@ -19,7 +19,7 @@ pub struct NodeConfig {
     pub max_connections_per_address: usize,
     /// Resident memory that the node stays below; `None` means what its cgroup allows.
     pub memory: Option<ByteSize>,
-    /// Whether requests are refused while the workers are behind.
+    /// Whether the node sheds load while its worker threads cannot keep up, by refusing the least important requests.
     pub overload: bool,
     /// Networks whose `X-Forwarded-*`, `Forwarded` and PROXY headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
@@ -37,8 +37,8 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// The zone as other nodes are told it. Gossip carries only DNS labels with dots between them, so `-` replaces what does not fit.
-    /// Endpoints are compared with `zone` itself.
+    /// Returns the node's zone name as it is announced to other nodes. Gossip carries only DNS labels with dots between them, so `-`
+    /// replaces the characters that are invalid there. The zones of endpoints are compared with the unchanged `zone`.
     pub fn announced_zone(&self) -> Arc<str> {
         let zone = self.zone.replace('_', "-");
         let has_bad_label = ["..", ".-", "-."].iter().any(|pair| zone.contains(pair));
@@ -46,7 +46,7 @@ impl NodeConfig {
     }
 }
 
-/// Fault injection.
+/// The settings for drills: faults that an operator injects into the node on purpose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct DrillsConfig {
     /// Whether operators may kill and stall parts of the node.

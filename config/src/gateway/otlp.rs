@@ -28,7 +28,7 @@ pub struct OtlpConfig {
     pub resource: Vec<(Arc<str>, Arc<str>)>,
 }
 
-/// How a collector is reached.
+/// The address and connection settings of an OpenTelemetry (OTLP) collector.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct OtlpCollector {
     /// The collector's full URL with its path or, for gRPC, the URL of the server.

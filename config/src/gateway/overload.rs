@@ -40,7 +40,7 @@ impl Importance {
 /// How important the requests of a route are.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct RouteImportance {
-    /// The importance for callers without a plan, or with one that is not in `plans`.
+    /// The importance of requests under overload, for callers that have no plan or one that is not in `plans`.
     pub default: Importance,
     pub plans: BTreeMap<Arc<str>, Importance>,
 }

@@ -6,7 +6,7 @@ use http::{HeaderName, header};
 use serde::{Serialize, Serializer};
 use std::{sync::Arc, time::Duration};
 
-/// A queue, and the route by which its messages are delivered. No request matches that route.
+/// A queue, and the internal route by which its messages are delivered. No request of a caller matches that route.
 #[derive(Clone, Debug)]
 pub struct QueueWithRoute {
     pub config: Arc<QueueConfig>,
@@ -21,7 +21,7 @@ pub struct QueueConfig {
     pub name: Arc<str>,
     #[serde(flatten)]
     pub store: QueueStore,
-    /// How long to wait for the confirmation that a message is stored.
+    /// How long a caller waits for the disk or the broker to confirm that its request is stored in the queue.
     #[serde(serialize_with = "serialize_duration")]
     pub wait: Duration,
     /// The queue's signing secrets. The first one signs the messages that are stored in a broker.
@@ -78,7 +78,7 @@ pub enum AmqpSignIn {
         user: Arc<str>,
         password: Secret,
     },
-    /// A shared access key of Service Bus.
+    /// Authentication with a shared access key of Azure Service Bus.
     SharedKey {
         name: Arc<str>,
         key: Secret,
@@ -160,7 +160,8 @@ impl Enqueue {
     /// The name of the capture for the last segment of the path at which a caller looks up the status of its queued request.
     pub const TICKET: &str = "ticket";
 
-    /// Whether a header is a credential that is never stored in a message, whatever the providers are.
+    /// Whether a header carries a credential and is therefore never stored with a queued request, whichever authentication providers the
+    /// route has.
     pub fn is_credential(name: &HeaderName) -> bool {
         [header::AUTHORIZATION, header::PROXY_AUTHORIZATION, header::COOKIE].contains(name)
     }

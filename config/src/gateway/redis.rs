@@ -21,7 +21,7 @@ pub struct RedisConfig {
     pub user: Option<Arc<str>>,
     #[serde(skip)]
     pub password: Option<Secret>,
-    /// Credentials of a type that fetches tokens. The tokens replace `password`.
+    /// Credentials with which the node fetches access tokens. It sends these tokens to Redis in place of `password`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials: Option<UpstreamCredentials>,
     /// Prefix of all keys in Redis.

@@ -46,7 +46,8 @@ pub struct Route {
     pub errors: Option<Arc<ErrorPages>>,
     /// The API versions of this route. If set, a request is handled by the route of its API version instead of this one.
     pub versions: Option<Box<RouteVersions>>,
-    /// With an OpenAPI document, requests follow the route of their operation in place of this one.
+    /// The routes for the operations of this route's OpenAPI document. If set, a request is handled by the route of its operation instead
+    /// of this one.
     pub operations: Option<Box<RouteOperations>>,
     pub operation: Option<Box<RouteOperation>>,
     pub validate: Option<Arc<BodyValidation>>,
@@ -59,7 +60,7 @@ pub struct Route {
     pub limits: Box<[Arc<Limit>]>,
     /// Tokens that a request takes from each limit. At least 1.
     pub cost: u64,
-    /// The cost that responses report, which its limits count in place of `cost`.
+    /// If set, responses report the cost of their request, and the limits listed here are charged that cost instead of the fixed `cost`.
     pub reported_cost: Option<Arc<ReportedCost>>,
     /// Headers that tell callers their limits.
     pub limit_headers: Box<[LimitHeaderFormat]>,
@@ -67,7 +68,7 @@ pub struct Route {
     pub networks: Arc<NetworkRules>,
     /// The providers that authenticate callers. Empty if the route needs no authentication.
     pub providers: Box<[Arc<AuthProvider>]>,
-    /// How many of the providers must accept the caller.
+    /// How many of the route's authentication providers must accept the caller.
     pub auth_rule: AuthRule,
     /// The scopes, roles and token claims that a caller must have, and the networks that are exempt from authentication.
     pub access: Arc<AccessRules>,
@@ -80,11 +81,12 @@ pub struct Route {
     pub compress: bool,
     /// How the route caches responses. `None` if it caches none.
     pub cache: Option<Arc<CachePolicy>>,
-    /// The tags that a successful write purges.
+    /// The cache tags that a write request on this route purges, which removes the cached responses with these tags.
     pub purge: Box<[ValueTemplate]>,
     /// Whether POST requests on this route only read, and so purge nothing from the cache.
     pub read_only_post: bool,
-    /// Whether requests pass as they are sent. The other fields have the defaults that this brings, except for `deadlines`.
+    /// Whether the route passes requests on as they are sent, with relaxed limits and timeouts. This only changes the defaults of other
+    /// settings. The other fields already have those defaults, except for `deadlines`.
     pub transparent: bool,
     /// The maximum size of a request body. `None` is unlimited.
     pub max_body: Option<ByteSize>,
@@ -163,7 +165,7 @@ impl Route {
         self.providers.iter().any(|provider| provider.name == *name)
     }
 
-    /// The conditions that a request must meet.
+    /// Returns the CEL conditions (`require`) that a request must meet to be admitted.
     pub fn conditions(&self) -> &[Arc<Expression>] {
         self.rules.as_ref().map_or(&[], |rules| &rules.require)
     }
@@ -186,7 +188,8 @@ impl Route {
         self.rules.as_ref().is_none_or(|rules| !rules.is_unlogged)
     }
 
-    /// The expressions that give values of headers and parameters, each with the name of the key.
+    /// Returns the CEL expressions that compute values of headers and query parameters, each with the route key that contains it: `request`
+    /// or `response`.
     pub fn computed_values(&self) -> impl Iterator<Item = (&'static str, &Arc<Expression>)> {
         let of_query = self.request.query_templates.iter().map(|(_, template)| ("request", template));
         let sides = [("request", &self.request.headers), ("response", &self.response.headers)].into_iter();
@@ -252,8 +255,8 @@ pub struct RouteMatcher {
     /// Hosts for which the route takes only http requests. Set for redirects that change only the scheme: they would redirect https
     /// requests to themselves.
     pub http_only_hosts: Option<Box<HostPattern>>,
-    /// Whether the route is from an Ingress. As in ingress-nginx, a wildcard is then one label, and methods, headers and parameters give no
-    /// precedence.
+    /// Whether the route is from an Ingress. As in ingress-nginx, a wildcard in its host then matches only one label, and conditions on
+    /// methods, headers and query parameters do not raise its precedence.
     pub is_of_ingress: bool,
 }
 
@@ -265,7 +268,7 @@ pub struct MatchList {
 }
 
 impl RouteMatcher {
-    /// Returns the index of this match among those of its route. Lists of routes show only index 0.
+    /// Returns the index of this matcher among the entries of its route's `match`. Route listings show only the entry with index 0.
     pub fn position(&self) -> usize {
         self.list.as_ref().map_or(0, |list| list.position)
     }
@@ -309,7 +312,7 @@ pub enum RouteAction {
     Forward(ForwardAction),
     Redirect(Box<RedirectAction>),
     Respond(Arc<DirectResponse>),
-    /// Answers from the route's `files`, and from nothing else.
+    /// The route only serves static files, from the directory in its `files`.
     Files,
 }
 
@@ -433,14 +436,16 @@ pub enum PathRewrite {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ResponseRewrite {
     pub headers: HeaderEdits,
-    /// Whether `headers` also changes shoal's own errors. `None` if the file does not say.
+    /// Whether the edits in `headers` also apply to error responses that shoal itself generates. `None` if the configuration does not set
+    /// it.
     pub always: Option<bool>,
     pub body: Vec<BodyStep>,
     /// The maximum size of a response body that the steps in `body` read. `None` for the default.
     pub max_body: Option<ByteSize>,
     /// Header edits that are applied after `headers` if the status is below 400.
     pub on_success: Option<Box<HeaderEdits>>,
-    /// The response headers in which paths are rewritten. `None` if the file does not say.
+    /// The response headers in which the endpoint's paths are rewritten to those that callers use. `None` if the configuration does not set
+    /// it.
     pub links: Option<LinkRewrite>,
     pub cookies: Option<Arc<CookieFlags>>,
 }
@@ -492,21 +497,21 @@ impl HeaderEdits {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct CorsPolicy {
     pub origins: Vec<CorsOrigin>,
-    /// Methods that pages may use; empty means all of the route.
+    /// The methods that cross-origin requests may use. Empty means all methods of the route.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub methods: Vec<Arc<str>>,
-    /// Request headers that pages may set; empty means any.
+    /// The headers that cross-origin requests may set. Empty means any.
     #[serde(serialize_with = "super::header_names")]
     pub headers: Vec<HeaderName>,
-    /// Response headers that pages may read.
+    /// The response headers that pages of other origins may read (`Access-Control-Expose-Headers`).
     #[serde(serialize_with = "super::header_names")]
     pub expose: Vec<HeaderName>,
     /// Whether the endpoint's `Access-Control-Expose-Headers` and `-Allow-Credentials` pass where the policy sets none.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_endpoint_headers: bool,
-    /// Whether browsers send cookies. Never true if any page may call.
+    /// Whether browsers may send cookies with cross-origin requests. Never true if the allowed origin is `*`.
     pub credentials: bool,
-    /// How long browsers may cache the permission.
+    /// How long browsers may cache the response to a CORS preflight request.
     #[serde(serialize_with = "super::serialize_duration")]
     pub max_age: Duration,
 }
@@ -530,12 +535,12 @@ pub enum CorsOrigin {
 }
 
 impl CorsPolicy {
-    /// Returns whether pages may use this method. `GET` includes `HEAD`.
+    /// Returns whether cross-origin requests may use this method. `GET` includes `HEAD`.
     pub fn allows_method(&self, method: &Method) -> bool {
         self.methods.is_empty() || self.methods.iter().any(|own| **own == *method.as_str() || &**own == "GET" && method == Method::HEAD)
     }
 
-    /// Returns whether pages with this origin may call.
+    /// Returns whether the CORS policy allows requests from this origin.
     pub fn allows(&self, origin: &str) -> bool {
         self.origins.iter().any(|allowed| match allowed {
             CorsOrigin::Any | CorsOrigin::Each => true,

@@ -14,8 +14,8 @@ pub struct ServiceConfig {
     /// The endpoints that the configuration lists. Each address of a host name is an endpoint. Empty only if `discovery` looks up SRV
     /// records, or if all endpoints are `pods`.
     pub endpoints: Vec<Endpoint>,
-    /// Services of Kubernetes whose pods are endpoints. Left out where there are none, so that nodes of earlier versions compute the same
-    /// revision.
+    /// The Kubernetes Services whose pods are endpoints. Not serialized if empty, so that nodes of earlier versions compute the same
+    /// configuration hash.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pods: Vec<PodEndpoints>,
     pub discovery: DiscoveryPolicy,
@@ -26,7 +26,8 @@ pub struct ServiceConfig {
     /// The `Host` header that endpoints receive.
     pub host: HostHeaderPolicy,
     pub query: QueryEncoding,
-    /// Whether the file sets `query`. The default does not apply to a transparent route.
+    /// Whether the configuration sets the service's `query` encoding explicitly. If not, a `transparent` route passes the query on
+    /// unchanged.
     #[serde(skip)]
     pub is_query_written: bool,
     /// Whether requests to endpoints carry a `Via` header.
@@ -42,28 +43,31 @@ pub struct ServiceConfig {
     /// The credentials sent to endpoints. Serialized only if set, so that nodes of earlier versions compute the same revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials: Option<Box<UpstreamCredentials>>,
-    /// How JSON requests become gRPC calls. `None` if only gRPC calls reach the endpoints as such. Serialized only if set, like
-    /// `credentials`.
+    /// How JSON requests are transcoded to gRPC calls. `None` if they are not. Serialized only if set, so that nodes of earlier versions
+    /// compute the same configuration hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grpc: Option<Box<GrpcTranscoding>>,
-    /// When requests are refused to protect the service; `None` means never. Serialized only if set, like `credentials`.
+    /// When requests are refused to protect the service; `None` means never. Serialized only if set, so that nodes of earlier versions
+    /// compute the same configuration hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overload: Option<OverloadPolicy>,
-    /// The OpenAPI document of the service. Serialized only if set, like `credentials`.
+    /// The OpenAPI document of the service. Serialized only if set, so that nodes of earlier versions compute the same configuration hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub openapi: Option<OpenApiUse>,
-    /// The prefix added to the path of requests. Serialized only if set, like `credentials`.
+    /// The prefix added to the path of requests. Serialized only if set, so that nodes of earlier versions compute the same configuration
+    /// hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub base_path: Option<Arc<str>>,
-    /// The version of the PROXY header that connections to endpoints begin with. Serialized only if set, like `credentials`.
+    /// The version of the PROXY header that connections to endpoints begin with. Serialized only if set, so that nodes of earlier versions
+    /// compute the same configuration hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<ProxyProtocolVersion>,
     pub place: SourceLocation,
 }
 
 impl ServiceConfig {
-    /// Returns a path, which may have a query, as endpoints receive it. `/` becomes the base path as it is written, with or without a slash
-    /// at its end, because few endpoints take both.
+    /// Returns `target`, a path with an optional query, prefixed with the service's `base_path`. `/` becomes the base path exactly as it is
+    /// configured, with or without a trailing slash, because few endpoints accept both forms.
     pub fn path_below_base<'p>(&self, target: &'p str) -> Cow<'p, str> {
         match (&self.base_path, target.strip_prefix('/')) {
             (Some(base), Some(rest)) if rest.is_empty() || rest.starts_with('?') => format!("{base}{rest}").into(),
@@ -93,7 +97,7 @@ pub enum BalancePolicy {
         key: KeyPart,
         bound: f64,
     },
-    /// A cookie names the caller's endpoint.
+    /// Session affinity: a cookie names the endpoint that gets the caller's requests.
     Cookie {
         name: Arc<str>,
         max_age_s: Option<u64>,
@@ -127,9 +131,9 @@ pub struct SlowStart {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HostHeaderPolicy {
-    /// The caller's `Host`.
+    /// Endpoints receive the `Host` header that the caller has sent.
     Keep,
-    /// The endpoint's own authority.
+    /// Each endpoint receives its own authority (host and port) as the `Host` header.
     Endpoint,
     Name(#[serde(serialize_with = "super::header_value")] HeaderValue),
 }

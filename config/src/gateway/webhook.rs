@@ -12,7 +12,7 @@ pub static SVIX_SIGNATURE: HeaderName = HeaderName::from_static("svix-signature"
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct WebhookPolicy {
     pub sender: WebhookSender,
-    /// The signing secrets; a signature by any of them is accepted. Those in base64 have no prefix and no padding.
+    /// The webhook signing secrets; a signature by any of them is accepted. Secrets in base64 are stored without their prefix and padding.
     pub secrets: Vec<Secret>,
     /// Whether the HMAC key is the base64-decoded webhook secret instead of the secret's text.
     pub is_base64: bool,

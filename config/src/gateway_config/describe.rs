@@ -60,7 +60,7 @@ impl GatewayConfig {
         described
     }
 
-    /// Returns a hash of what all nodes of a cluster should have in common.
+    /// Returns the configuration's revision: a hash of the parts that all nodes of a cluster should have in common.
     pub fn shared_revision(&self) -> Revision {
         self.revision.clone()
     }

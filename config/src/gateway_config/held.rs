@@ -30,8 +30,8 @@ pub struct HeldDocuments {
     pub documents: BTreeMap<Arc<str>, HeldDocument>,
     /// The routes that answer 503 because they belong to, or depend on, a configuration document that cannot be served.
     pub(crate) closed_routes: HashSet<RouteId>,
-    /// Whether a configuration document that cannot be served has an access-restricted route with an unreadable match. Any unrestricted
-    /// route might get that route's requests.
+    /// Whether a configuration document that cannot be served has an access-restricted route whose `match` cannot be parsed. It is then
+    /// unknown which requests were meant for that route, and any unrestricted route might get them.
     pub(crate) has_unplaced_route: bool,
 }
 

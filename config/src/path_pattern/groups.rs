@@ -17,8 +17,8 @@ pub struct PathGroups {
 }
 
 impl PathGroups {
-    /// Collects the named groups of a `path_regex`. `None` if no group has a free name: captures of the match and placeholders such as
-    /// `{host}` keep their meaning.
+    /// Collects the named groups of a `path_regex` that can be used as captures. Groups named like a capture of `path`, or like a reserved
+    /// placeholder such as `{host}`, are left out. `None` if no group remains.
     pub(crate) fn of(regex: &Regex, path: &PathPattern) -> Option<Self> {
         let is_free = |name: &&str| {
             RequestVariable::from_name(name).is_none_or(RequestVariable::yields_to_groups) && !path.capture_names().any(|own| own == *name)
@@ -27,8 +27,8 @@ impl PathGroups {
         (!names.is_empty()).then(|| Self { regex: regex.clone(), names })
     }
 
-    /// The text of a group with the escapes that it has in `path`; empty if the group takes no part in the match. `None` if it begins or ends
-    /// within an escape, because the text beside it in a template could complete that to another one.
+    /// Returns the text of the regex group `name`, percent-encoded as in `path`; empty if the group takes no part in the match. `None` if
+    /// it begins or ends within a percent escape, because adjacent text in a template could then form a different escape.
     pub(super) fn capture<'a>(&self, path: &'a str, name: &str) -> Option<&'a str> {
         self.names.iter().find(|own| ***own == *name)?;
         if !path.contains('%') {

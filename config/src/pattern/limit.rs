@@ -8,7 +8,7 @@ use crate::{
 };
 use std::ops::Range;
 
-/// A limit written in a route.
+/// A rate limit that is written inline in a route instead of being defined in `[limit.NAME]`.
 #[derive(Clone, PartialEq, Debug)]
 pub struct InlineLimit {
     pub(crate) rate: Rate,

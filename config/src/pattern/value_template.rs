@@ -41,7 +41,7 @@ pub(crate) fn placeholder(name: &str, path: &PathPattern) -> Option<ValueTemplat
 }
 
 impl ValueTemplatePart {
-    /// What a name such as `header.accept` stands for.
+    /// Parses a placeholder name with a prefix, such as `header.accept` or `claim.sub`. `None` if it is not a valid one.
     pub(crate) fn of_prefixed_name(name: &str) -> Option<Self> {
         let (prefix, name) = name.split_once('.').filter(|(_, name)| is_claim_name(name))?;
         match prefix {

@@ -44,7 +44,8 @@ impl MixedCase {
 pub(super) struct CaseSearch {
     /// Whether a route seen so far would have matched if the request's path had another letter case.
     is_misspelt: bool,
-    /// Whether a route that ignores case was skipped because of `is_misspelt`. Later routes must not get its requests.
+    /// Whether a matching case-insensitive route was skipped because a more specific route has the path in another letter case
+    /// (`is_misspelt`). Later routes must then not get the request either.
     is_closed: bool,
 }
 

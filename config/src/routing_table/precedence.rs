@@ -25,13 +25,13 @@ pub enum PrecedenceReason {
     Method,
     /// The chosen route has more header predicates.
     Headers,
-    /// The chosen route has more query predicates.
+    /// The route that won has more conditions on query parameters.
     Query,
     /// Only the chosen route has a `path_regex`.
     PathRegex,
     Priority,
-    /// Only the order in the file differs. This occurs only if the predicates exclude each other for all but unusual requests, such as one
-    /// with the same header twice.
+    /// The two routes differ only in their order in the file. This occurs only if their conditions exclude each other for all but unusual
+    /// requests, such as one with the same header twice.
     Order,
 }
 
@@ -55,7 +55,8 @@ pub(crate) fn predicate_precedence(matcher: &RouteMatcher) -> impl Ord + use<> {
     (specificity(matcher), Reverse(matcher.priority.unwrap_or(0)))
 }
 
-/// Like [`predicate_precedence`], without `priority`.
+/// Returns the sort key for routes with the same host and path, by method, header, query and `path_regex` conditions. Smaller comes first.
+/// Unlike [`predicate_precedence`], it ignores `priority`.
 pub(crate) fn specificity(matcher: &RouteMatcher) -> (bool, Reverse<usize>, Reverse<usize>, bool) {
     if matcher.is_of_ingress {
         return (true, Reverse(0), Reverse(0), matcher.path_regex.is_none());

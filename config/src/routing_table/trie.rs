@@ -22,11 +22,11 @@ pub(super) struct Trie {
 struct TrieNode {
     literals: HashMap<Arc<str>, u32, SegmentHashBuilder>,
     capture: Option<u32>,
-    /// Routes whose path ends at this node.
+    /// The positions in the routing table of the routes whose path ends at this tree node.
     ends: Vec<u32>,
     /// The routes whose pattern ends in `TEXT*` at this node, each as that text and its position in the routing table.
     beginnings: Vec<(Arc<str>, u32)>,
-    /// Routes that match any rest of the path.
+    /// The positions in the routing table of the routes that match any rest of the path after this tree node.
     catch_alls: Vec<u32>,
 }
 
@@ -78,7 +78,7 @@ impl Trie {
         Some(if path.catch_all.is_some() { &node.catch_alls } else { &node.ends })
     }
 
-    /// Sorts the routes of each node by precedence. The sort is stable, so equal routes keep the order of the file.
+    /// Sorts the routes at each node of the path tree by precedence. The sort is stable, so equal routes keep the order of the file.
     pub(super) fn sort_routes(&mut self, all: &[Arc<Route>]) {
         for node in &mut self.nodes {
             for routes in [&mut node.ends, &mut node.catch_alls] {
@@ -103,7 +103,8 @@ impl Trie {
         self.descend(all, 0, path.strip_prefix('/'), visit)
     }
 
-    /// Whether the choice of route can depend on the path after `prefix`, which has the form of `path` in [`Self::descend`].
+    /// Whether the choice of route can depend on the part of a path that follows `prefix`. `prefix` holds the segments that remain to be
+    /// matched from the tree node `at`, or is `None` if none remain, as `path` does in [`Self::descend`].
     pub(super) fn depends_on_rest(&self, all: &[Arc<Route>], at: u32, prefix: Option<&str>) -> bool {
         let node = &self.nodes[at as usize];
         let is_deeper = match prefix.map(split) {

@@ -21,7 +21,7 @@ pub(crate) struct SyntaxFault {
     pub(crate) duplicate: bool,
 }
 
-/// A file with its syntax errors removed.
+/// A TOML file whose statements with syntax errors are blanked out, so that the rest can be parsed, together with these errors.
 #[derive(Debug)]
 pub(crate) struct RecoveredToml {
     /// The file with every faulty statement replaced by spaces; valid TOML.

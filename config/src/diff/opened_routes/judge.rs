@@ -44,8 +44,8 @@ impl Judge<'_> {
         all.iter().copied().filter(counts).collect()
     }
 
-    /// Returns a string that names the route that loses requests and the route that gets them. For opened routes it is stored with the
-    /// change.
+    /// Formats the report entry for requests that lose access checks: the id of the old route `was`, and that of the new route `is` if it
+    /// differs. The entries for routes that become open to every caller are stored with the configuration change.
     pub(super) fn text(self, was: &Route, is: &Route) -> Arc<str> {
         let routes = if was.id == is.id { was.id.to_string() } else { format!("{} (by {})", was.id, is.id) };
         if self.loss == Loss::Opened {

@@ -74,7 +74,8 @@ pub(super) fn moved_operations(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
     Some(moved)
 }
 
-/// Splits a route's requests by version and operation. An enforced OpenAPI document leaves no request to the route itself.
+/// Splits a route's requests into subsets by API version and operation. If the route enforces an OpenAPI document, there is no subset for
+/// requests that match no operation.
 fn pieces(route: &Route) -> Vec<Piece<'_>> {
     let versions = route.versions.iter().flat_map(|versions| &versions.routes).map(|version| &**version);
     let served = versions.chain(route.versions.is_none().then_some(route));
@@ -95,8 +96,8 @@ fn winning_over<'p>(piece: &'p Piece<'_>, all: &'p [Piece<'_>]) -> impl Iterator
     all.iter().filter(wins).map(|other| &other.matcher)
 }
 
-/// Whether the old route already had this subset of requests (`piece`) with the same id and match. `opened_routes` then compares the two by
-/// id.
+/// Whether `piece`, a subset of the requests of the new route `is`, had the same id and match in the old route `was`. `opened_routes` then
+/// already compares their access checks by id.
 fn is_judged_by_id(piece: &Piece<'_>, was: &Route, is: &Route) -> bool {
     let is_it =
         |earlier: &Arc<Route>| earlier.id == piece.guard.id && earlier.operation_matcher().is_some_and(|it| is_same(&it, &piece.matcher));

@@ -51,7 +51,8 @@ impl BodyOperations {
         self.routes.iter().filter_map(|route| Some(&*route.body_operation()?.name))
     }
 
-    /// The position in `routes` of the operation for this value, or for a body that lacks it.
+    /// Returns the position in `routes` of the operation that `value`, taken from the request body, selects. A missing or unknown value
+    /// selects the catch-all operation `*`, if there is one.
     pub fn position(&self, value: Option<&str>) -> Option<usize> {
         self.names().position(|name| Some(name) == value).or_else(|| self.names().position(|name| name == OTHER_OPERATIONS))
     }

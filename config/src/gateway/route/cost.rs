@@ -15,7 +15,7 @@ pub struct ReportedCost {
     pub source: CostSource,
     /// The route's rate limits and quotas that count the reported cost. Its other limits count requests.
     pub limits: Vec<LimitName>,
-    /// The minimum cost, taken when the request is admitted and never refunded. At least 1.
+    /// The minimum cost of a request. It is charged to the limits when the request is admitted, and never refunded. At least 1.
     pub min: u64,
     pub max: u64,
     /// The cost charged to rate limits and quotas if the response reports none.
@@ -39,17 +39,18 @@ pub struct CostFields {
     pub api: Option<ModelApi>,
 }
 
-/// The meaning of a field in a language model's response, for counting tokens. The cost is the greatest of the sum of the `terms`, `Total`,
-/// `Step` and `BatchResult`.
+/// The meaning of a field in a language model's response, for counting LLM tokens. A request's cost is the greatest of four counts: the sum
+/// of the fields in `CostFields::terms`, and those from the `Total`, `Step` and `BatchResult` fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ModelSign {
-    /// The total number of tokens.
+    /// The total number of LLM tokens that the request has used.
     Total,
     /// The LLM token count of one step of the request. The steps within one event of the response are added up.
     Step,
     /// The LLM token count of one result in a batch response. The counts of all results are added up.
     BatchResult,
-    /// The text that the model has generated. It stands in for a token count that never arrives.
+    /// The text that the language model has generated. If the response reports no token count, the count is estimated from the length of
+    /// this text.
     Text,
     Id,
     /// A field that is `true` or `"batch"` if the language model generates the response in a background job.
@@ -57,7 +58,7 @@ pub enum ModelSign {
     Status,
 }
 
-/// An API of language models, whose responses count tokens.
+/// An LLM API whose responses report the number of tokens used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ModelApi {
     OpenAi,

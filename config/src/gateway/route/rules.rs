@@ -27,7 +27,7 @@ pub struct RouteRules {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ObjectRules {
     pub refusal: Option<RouteRefusal>,
-    /// The settings for each service of the split, in the same order. May be empty.
+    /// The settings for each service of the route's traffic split, in the order of the services. May be empty.
     pub shares: Vec<Arc<SplitShare>>,
     /// A template that replaces the key by which the service's hash balancing chooses an endpoint.
     pub hash_by: Option<ValueTemplate>,
@@ -48,7 +48,7 @@ pub struct ErrorService {
 /// Why a route refuses all requests that it matches. The route stays in the routing table, so that no less specific route gets them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum RouteRefusal {
-    /// The host has no route for the path.
+    /// The route is a catch-all for a host, and answers the requests whose path no other route of that host matches.
     NoRoute,
     /// A rule of an HTTPRoute or GRPCRoute cannot be served, for this reason.
     InvalidRule(Arc<str>),

@@ -7,7 +7,8 @@ use std::time::Duration;
 /// The default of each timeout that `transparent` changes.
 pub const TRANSPARENT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// The settings of a listener for transparent routes: what is written, and other defaults for the rest.
+/// The listener settings that apply to requests for `transparent` routes. Values that the configuration sets explicitly are kept, and the
+/// others have the defaults for such routes.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct TransparentListener {
     pub bounds: ListenerBounds,

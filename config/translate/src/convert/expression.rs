@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 const LENGTH_MAX: usize = 2_000;
 
 pub(crate) struct PathExpression {
-    /// The paths that the expression matches. Group 1 becomes the capture `g1`, and so on.
+    /// The paths that the regular expression matches. Its group 1 becomes the path capture `g1`, and so on.
     pub(crate) paths: Paths,
     /// The name of the path capture for each group of the original regular expression, by the group's number or name.
     pub(crate) captures: BTreeMap<String, String>,

@@ -78,7 +78,7 @@ struct Converter<'a> {
     output: Output,
     /// Whether any converted route requires API keys.
     needs_keys: bool,
-    /// Whether a converted quota or login needs stored state.
+    /// Whether the converted configuration has a quota or a browser login, and so needs a `state_dir`.
     needs_state: bool,
     /// A cache of the definitions generated for all Kong consumers, by the settings they were made from: the names of the providers or
     /// limits, and the reasons why routes that use them answer 503.

@@ -70,7 +70,8 @@ pub(super) struct Ledger {
     pub(super) reasons: Vec<String>,
     /// The secrets replaced so far, by the name of their environment variable. From the second secret on, the name gets a number.
     secrets: BTreeMap<String, Vec<String>>,
-    /// Whether secrets stay in place instead of becoming variables, because no file is written.
+    /// Whether possible secrets stay in the converted values instead of being replaced by environment variables. Set when the result is not
+    /// written to a file.
     keeps_secrets: bool,
 }
 
@@ -102,8 +103,8 @@ impl Ledger {
         self.comment(format!("lost: {origin}: {what}"));
     }
 
-    /// Records that a directive cannot be converted, so that the next route answers 503, unless `--ignore` lists its name. The caller goes
-    /// on as if the directive were not there.
+    /// Records that a directive cannot be converted, so that the next generated route answers 503, unless `--ignore` lists the directive's
+    /// name. The conversion goes on as if the directive were not there.
     pub(super) fn close(&mut self, origin: &Origin, why: &str) {
         if self.ignore.contains(&origin.name) {
             self.classify(origin, Class::Ignored);

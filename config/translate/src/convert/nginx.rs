@@ -117,11 +117,11 @@ struct Converter<'a> {
     source: &'a dyn ConfigSource,
     /// Each `map` and `geo`, by its variable.
     maps: BTreeMap<String, &'a Directive>,
-    /// The variables that `set` or the like gives a value somewhere.
+    /// The nginx variables that `set` or a similar directive assigns anywhere in the configuration.
     assigned: BTreeSet<String>,
     /// A cache of translated regular expressions, by pattern and case-insensitivity. Each may be tried against many paths.
     expressions: BTreeMap<(String, bool), Rc<PathExpression>>,
-    /// The directives about trusted proxies that hold for the node.
+    /// The nginx directives, such as `set_real_ip_from`, from which the node-wide trusted proxies are taken.
     real_ip: Vec<&'a Directive>,
     /// The locations of the server being converted, in order of precedence.
     locations: Vec<Rc<Location<'a>>>,
@@ -129,7 +129,8 @@ struct Converter<'a> {
     named: BTreeMap<&'a str, Rc<Location<'a>>>,
     /// The name chosen for the generated services of each `proxy_pass` address that has no descriptive name.
     service_names: BTreeMap<String, String>,
-    /// Whether the input is snippets of Ingresses. Their routes get only what a snippet says, without the defaults of nginx.
+    /// Whether the nginx directives being converted are snippets from Ingress annotations. Their routes get only what a snippet says,
+    /// without the defaults of nginx.
     is_for_ingress: bool,
 }
 

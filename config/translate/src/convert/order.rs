@@ -130,7 +130,8 @@ fn counts(conditions: &Conditions) -> [usize; 2] {
     [conditions[0].len(), conditions[1].len()]
 }
 
-/// Turns `rules`, given in order of precedence, into routes in the order of the original. `hosts` replace "all hosts".
+/// Turns routing rules, given in order of precedence, into route tables in the order of the original configuration. A rule that names no
+/// host gets matches for each of `hosts`.
 pub(super) fn routes(rules: &[Rule], hosts: &[String]) -> Result<Vec<Table>, ConvertError> {
     let too_many = |what: String| ConvertError::too_large(what, "split the configuration");
     if rules.len() > RULES_MAX {
@@ -182,8 +183,8 @@ fn reachable(rules: &[Rule]) -> Vec<&Rule> {
     found
 }
 
-/// Chooses the `match` entries for a rule. `is_taken` says whether an earlier rule takes all requests for a path. Earlier rules take all of
-/// this rule's requests with `taken_methods`.
+/// Chooses the `match` entries of the route for a converted routing rule. `is_taken` says whether an earlier rule gets all requests for a
+/// path. `taken_methods` are the methods for which earlier rules get all of this rule's requests.
 fn place<'a>(rule: &'a Rule, is_taken: impl Fn(&str) -> bool, taken_methods: &[&str], later: &[Placed<'a>]) -> Placed<'a> {
     let start = rule.paths.start();
     let (path, reach) = match &rule.paths {
@@ -310,8 +311,8 @@ fn uses(keys: &Keys, capture: &str) -> bool {
     keys.iter().any(|(_, value)| value.to_string().contains(&placeholder))
 }
 
-/// Turns routing rules whose `match` entries are chosen into TOML route tables. Rules of one origin that differ only in their matches
-/// become one route.
+/// Turns routing rules, whose `match` entries have been chosen, into TOML route tables. Rules with the same id that differ only in their
+/// matches become one route.
 fn tables(placed: &[Placed<'_>], hosts: &[String]) -> Vec<Table> {
     let mut merged: Vec<(&str, Vec<Value>, Table)> = Vec::new();
     let mut indices: BTreeMap<(&str, String), usize> = BTreeMap::new();

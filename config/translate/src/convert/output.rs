@@ -13,7 +13,8 @@ use std::{
     path::Path,
 };
 
-/// The maximum number of rounds of checking and repairing the output. One error can hide another.
+/// The maximum number of rounds in which the converted configuration is checked and repaired. Several are needed because one error can hide
+/// another.
 const CHECKS_MAX: usize = 8;
 
 const LEGEND: &str = "Read the lines that begin with `differs`, `lost` or `ignored`. A route below `closed` answers 503 until you decide.";
@@ -44,7 +45,8 @@ impl Output {
         self.define_apart(kind, wanted, 0, keys)
     }
 
-    /// Adds a `[KIND.NAME]` table and returns its name. Unlike in `define`, an equal table is reused only if it has the same `serial`.
+    /// Adds a `[KIND.NAME]` table to the converted configuration and returns its name. An existing table with the same keys is reused only
+    /// if it has the same `serial`, so that equal limits can be kept separate.
     pub(super) fn define_apart(&mut self, kind: &'static str, wanted: &str, serial: usize, keys: Keys) -> String {
         let identity = (kind, wanted.to_string(), json!([serial, keys]).to_string());
         if let Some(name) = self.defined.get(&identity) {
@@ -154,8 +156,8 @@ impl Output {
         (text, first_lines)
     }
 
-    /// Moves the values that all routes share into `[defaults]`. A value becomes the default only if all routes have it, closed ones too,
-    /// because routes that a person adds or reopens get it.
+    /// Moves the values that all converted routes share into `[defaults]`. Routes that answer 503 because they could not be converted must
+    /// have the value too, because a default also applies to routes that a user adds or enables later.
     fn share_defaults(&mut self) {
         const OF_SERVICES: [&str; 9] = [
             "transparent",

@@ -15,8 +15,8 @@ pub(crate) enum Paths {
     Folder(String),
     /// All paths that begin with this string. What follows it is the capture `rest`.
     Prefix(String),
-    /// The paths that begin with `start` and match `regex` as a whole. If `start` cannot be written literally in a `match`, the expression
-    /// implies it.
+    /// The paths that begin with `start` and match `regex` as a whole. If `start` cannot be written literally in a route's `match`, `regex`
+    /// itself matches only paths that begin with it.
     Regex {
         start: String,
         regex: String,

@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 
 const LINE_MAX: usize = 150;
 
-/// The maximum number of reasons listed at a closed route. One mistake can close many routes, and a file can have many mistakes.
+/// The maximum number of reasons listed in the comments of a route that could not be converted and answers 503. One mistake can affect many
+/// routes, and a file can have many mistakes.
 const REASONS_MAX: usize = 8;
 
 /// The route keys that say which requests a route matches. A route that cannot be converted safely, and so answers 503, keeps them.
@@ -31,7 +32,8 @@ impl Table {
         self.get(key).is_some()
     }
 
-    /// Appends the table to `text` as TOML. The action and policies of a closed route are written only as comments.
+    /// Appends the table to `text` as TOML. For a route that could not be converted safely, the action and policies are written only as
+    /// comments, and the keys in `instead` take their place.
     pub(super) fn write(&self, text: &mut String, instead: &Keys) {
         text.push('\n');
         for comment in self.comments.iter().chain(self.closed.iter().take(REASONS_MAX)) {

@@ -15,7 +15,7 @@ use super::{
 use config::{CertificateCheck, allowances::SharedKind};
 use serde_json::json;
 
-/// A port of a Service that exists.
+/// A port of an existing Kubernetes Service, to which routes send requests.
 pub(super) struct Backend {
     pub(super) service: ObjectKey,
     port: u16,
@@ -75,7 +75,7 @@ impl Backend {
         })
     }
 
-    /// The first port of a Service.
+    /// Returns the backend for the first port of a Kubernetes Service.
     pub(super) fn first_of(service: ObjectKey, cx: &Context<'_>) -> Result<Self, Problem> {
         let first = cx.get::<Service>(&service).and_then(|found| Some(found.spec.ports.first()?.port));
         Self::find(service, Some(Port::Number(first.unwrap_or(80))), cx)

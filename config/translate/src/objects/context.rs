@@ -20,22 +20,23 @@ pub(super) enum Dependency {
     Object(ObjectKey),
     /// All Kubernetes objects of a kind in a namespace. An empty namespace means all namespaces.
     All(ObjectKind, Arc<str>),
-    /// Whether the API server refuses to list this kind in this namespace.
+    /// A dependency on whether the Kubernetes API server refuses to list this kind of object in this namespace.
     Unknown(ObjectKind, Arc<str>),
-    /// Whether a port of a Service has a pod that is ready.
+    /// A dependency on whether a port of a Kubernetes Service has a pod that is ready.
     HasPods(Box<(ObjectKey, u16)>),
     GatewayServices,
     /// A dependency on those properties of a Gateway or ListenerSet that affect its routes.
     Parent(ObjectKey),
     /// A dependency on the combined settings that all Ingresses give this host.
     Host(Box<str>),
-    /// Whether an Ingress has this path on this host.
+    /// A dependency on whether any Ingress has this path on this host.
     HostPath(Box<(String, String)>),
     /// A dependency on the authentication providers, limits and defaults from the node's file or the cluster's configuration documents.
     Shared,
 }
 
-/// The inputs that a translation has read, each with the change stamp that it had then.
+/// The inputs that the translation of a Kubernetes object has read, each with a number that changes when the input does, as it was at that
+/// time.
 pub(super) type Dependencies = Box<[(Dependency, u64)]>;
 
 /// A snapshot of everything that the translation of Kubernetes objects may read.

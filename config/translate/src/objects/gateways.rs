@@ -48,7 +48,7 @@ const FEATURES: [&str; 38] = [
     "ReferenceGrant",
 ];
 
-/// A Gateway or a ListenerSet.
+/// A translated Kubernetes Gateway or ListenerSet, to which routes can attach.
 #[derive(Clone)]
 pub(super) struct Parent {
     pub(super) gateway: Arc<GatewayFacts>,
@@ -82,7 +82,7 @@ pub(super) struct Gateways {
     pub(super) wishes: Vec<(ObjectKey, Arc<str>)>,
     /// The host names claimed by ListenerSets outside their Gateway's namespace, each with its ListenerSet.
     pub(super) claims: Vec<(Arc<Body>, Claim)>,
-    /// The problems to report as Events in addition to the conditions, each with its Kubernetes object.
+    /// The problems to report as Kubernetes Events in addition to the status conditions, each with its object.
     pub(super) notes: Vec<(ObjectKey, Problem)>,
 }
 
@@ -244,8 +244,8 @@ impl Gateways {
         self.parents.insert(key.clone(), Parent::new(&facts, own, conditions, more));
     }
 
-    /// Adds a final 404 route for each host of a narrower listener. A host belongs to its narrowest listener, so a request that has no
-    /// route there must not find one of a wider listener.
+    /// Adds a catch-all 404 route for the host name of each Gateway listener that is more specific than another on the same port. A host
+    /// belongs to its most specific listener, so a request without a route there must not match a route of a less specific one.
     fn end_hosts(&mut self, gateway: &ObjectKey, port: u16, listeners: &[&Listener], cx: &Context<'_>) {
         let hosts: std::collections::BTreeSet<&String> = listeners.iter().flat_map(|listener| &listener.narrower).collect();
         for host in hosts {

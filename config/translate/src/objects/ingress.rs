@@ -196,7 +196,7 @@ impl IngressTranslation<'_, '_> {
         }
     }
 
-    /// Restricts a match for one scheme to the listeners with that scheme. Returns `None` if there are none.
+    /// If `is_tls` is set, restricts the match to the listeners with or without TLS, and returns `None` if there are no such listeners.
     fn with_conditions(&self, mut found: PathMatch, is_tls: Option<bool>) -> Option<PathMatch> {
         let Some(is_tls) = is_tls else { return Some(found) };
         let listeners = self.settings.listeners.iter().filter(|name| self.cx.inputs.hosts.tls_listeners.contains(name) == is_tls);
@@ -205,7 +205,8 @@ impl IngressTranslation<'_, '_> {
         (!names.is_empty()).then_some(found)
     }
 
-    /// Adds the routes that belong to a host as a whole. A known host never falls through to the routes of a wider one.
+    /// Adds the routes that belong to an Ingress host as a whole: its redirects and its catch-all 404. That route keeps requests for the
+    /// host from matching the routes of a wildcard or default host.
     fn add_host(&mut self, number: usize, name: HostName<'_>) {
         let id = name.id(format_args!("host{number}"));
         let of_host = |path: &str| Table::default().with("match", format!("{}{path}", name.name));

@@ -97,7 +97,7 @@ pub(super) fn texts_of(value: &Value) -> Vec<String> {
 pub(super) struct Entities {
     pub(super) services: Vec<Entity>,
     pub(super) routes: Vec<Entity>,
-    /// The enabled plugins.
+    /// The enabled plugins of the Kong configuration.
     pub(super) plugins: Vec<Entity>,
     pub(super) upstreams: Vec<Entity>,
     pub(super) targets: Vec<Entity>,

@@ -22,7 +22,7 @@ pub(super) struct Alternative {
     pub(super) fields: Map<String, Value>,
     pub(super) headers: Map<String, Value>,
     pub(super) query: Map<String, Value>,
-    /// Whether a predicate was left out, so that the alternative matches more requests than in Kong.
+    /// Whether a predicate of the Kong route expression was left out, so that this alternative matches more requests than in Kong.
     pub(super) is_too_wide: bool,
 }
 
@@ -125,7 +125,7 @@ impl Alternative {
     }
 }
 
-/// Merges the alternatives that differ only in their protocol.
+/// Merges the alternatives of a Kong route expression that differ only in their protocol.
 pub(super) fn with_joined_protocols(all: Vec<Alternative>) -> Vec<Alternative> {
     let mut joined: Vec<(Alternative, Vec<Value>)> = Vec::new();
     for mut own in all {

@@ -10,7 +10,7 @@ use config::ColdSort as _;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The plugins that only observe traffic.
+/// The Kong plugins that only observe traffic, for logs, metrics or traces.
 const OBSERVING: [&str; 11] =
     ["prometheus", "file-log", "http-log", "tcp-log", "udp-log", "syslog", "loggly", "statsd", "datadog", "zipkin", "opentelemetry"];
 

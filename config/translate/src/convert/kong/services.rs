@@ -11,8 +11,8 @@ const CONVERTED: &str = "url protocol host port path routes plugins connect_time
 const NEEDLESS: &str = "enabled write_timeout tls_verify tls_verify_depth ca_certificates";
 
 impl Converter<'_> {
-    /// Defines a service, and returns its name and its path without a trailing slash. The path becomes `base_path` unless the route writes
-    /// it.
+    /// Defines the shoal service for a Kong service, and returns its name and the Kong service's path without a trailing slash. With
+    /// `has_base_path`, that path becomes the service's `base_path`; otherwise the route has to add it.
     pub(super) fn service(&mut self, service: &Entity, keeps_host: bool, has_base_path: bool) -> (String, String) {
         service.classify(CONVERTED, NEEDLESS, &mut self.ledger);
         let url = service.text("url").unwrap_or_else(|| {

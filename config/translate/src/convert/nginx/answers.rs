@@ -121,7 +121,8 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Returns the route keys for a redirect to `target`, which is resolved and may have captures as placeholders.
+    /// Returns the route keys for a redirect to `target`. Known nginx variables in `target` are already substituted, and it may have path
+    /// captures as placeholders.
     pub(super) fn redirect(&mut self, way: &Way<'a>, directive: &Directive, target: &str, status: u16) -> Keys {
         let (scheme, rest) = target.split_once("://").filter(|(scheme, _)| !scheme.contains('/')).unwrap_or(("", target));
         let begins_path = |start: &str| if scheme.is_empty() { None } else { rest.find(start) };

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 /// The usual HTTP methods, in the order of their rules. HEAD comes before GET, whose rules would otherwise take its requests.
 const METHODS: [&str; 7] = ["HEAD", "GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 
-/// Stands for the methods that no condition names.
+/// A stand-in for all HTTP methods that no nginx `if` or `limit_except` names.
 pub(super) const OTHER_METHOD: &str = "OTHER";
 
 /// The test that an nginx `if` or `map` applies to a variable.
@@ -96,7 +96,7 @@ impl Comparison<'_> {
     }
 }
 
-/// A set of requests, split by the result of a comparison.
+/// A set of requests, split into those for which a comparison of an nginx variable holds and the others.
 pub(super) struct Divided<'a> {
     /// The requests for which the comparison of an nginx variable holds. Their routing rules have to come first.
     pub(super) fitting: Vec<Way<'a>>,
@@ -117,7 +117,8 @@ pub(super) fn holds_for(step: &Directive, method: &str) -> Option<bool> {
     Some(condition.comparison.groups(method)?.is_some() != condition.is_negated)
 }
 
-/// Splits `methods` into groups that `steps` treat alike. An empty `methods` means all methods, and an empty group all others.
+/// Splits the HTTP `methods` into groups that the nginx `if` and `limit_except` directives in `steps` treat alike. An empty `methods` means
+/// all methods. An empty group in the result stands for all methods that are in no other group.
 pub(super) fn method_groups(steps: &[&Directive], methods: &[String]) -> Vec<Vec<String>> {
     let conditions: Vec<&Directive> = steps.iter().copied().filter(|step| holds_for(step, OTHER_METHOD).is_some()).collect();
     let named = conditions.iter().flat_map(|it| &it.args).flat_map(|arg| arg.split(|it: char| !it.is_ascii_alphabetic()));

@@ -4,7 +4,7 @@
 pub(super) type BlockKind = char;
 
 pub(super) enum Treatment {
-    /// Another module converts the nginx directive where it applies.
+    /// The nginx directive is supported. It is converted later, by the code for the feature that it configures.
     Converted,
     Needless,
     Differs(&'static str),

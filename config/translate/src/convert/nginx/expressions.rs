@@ -44,12 +44,13 @@ impl<'a> Converter<'a> {
         Some(if may_be_empty { format!("{text} == \"\" ? null : dyn({text})") } else { text }).filter(|it| it.len() <= LENGTH_MAX)
     }
 
-    /// Returns a CEL condition that holds if the string `resolved` is not empty.
+    /// Returns a CEL condition that holds if the nginx string `resolved`, whose variables are written `$(name)`, is not empty.
     pub(super) fn is_not_empty(&mut self, variables: &Variables, resolved: &str) -> Option<String> {
         self.in_cel(variables, "", resolved, Use::Value).map(|text| format!("{text} != \"\""))
     }
 
-    /// Returns a CEL expression for a variable that an `if` sets: the old value if `condition` holds, otherwise the value in `set`.
+    /// Returns a CEL expression for an nginx variable that the directive `set` assigns within an `if`. It gives the old value if
+    /// `condition`, the negation of the `if`, holds, and otherwise the assigned value.
     pub(super) fn set_unless(&mut self, variables: &Variables, condition: &str, set: &Directive) -> Option<String> {
         let [old, new] = [0, 1].map(|index| self.in_cel(variables, set.arg(0), &variables.resolve(set.arg(index)), Use::Refusal));
         Some(format!("({condition} ? {} : {})", old?, new?)).filter(|it| it.len() <= LENGTH_MAX)

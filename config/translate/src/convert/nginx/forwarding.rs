@@ -70,7 +70,7 @@ impl<'a> Converter<'a> {
         self.address_header() == "x-forwarded-for" && !is_recursive
     }
 
-    /// Whether the output has `trusted_proxies`.
+    /// Whether the converted configuration sets `trusted_proxies`.
     pub(super) fn has_trusted_proxies(&self) -> bool {
         !self.real_ip.is_empty() && self.address_header() != "proxy_protocol"
     }

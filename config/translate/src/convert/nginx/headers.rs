@@ -215,8 +215,9 @@ impl<'a> Converter<'a> {
         own
     }
 
-    /// Reports each `add_header … always` that only one of two locations merged into a route has. nginx refuses requests with the headers
-    /// of `guarded`, while the route has those of `named`, to which the other requests go on.
+    /// Reports each `add_header … always` that only one of two nginx locations has, when both are merged into one route. nginx sends
+    /// refusals with the headers of the first location, `guarded`, but the route has those of `named`, the named location that gets the
+    /// admitted requests.
     pub(super) fn note_headers_of_refusals(&mut self, guarded: &Way<'a>, named: &Way<'a>) {
         let lacking = "refusals lack this header, because the route has the headers of the named location";
         let added = "refusals by the location before the named one get this header, too";

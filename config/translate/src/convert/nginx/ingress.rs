@@ -41,8 +41,8 @@ const REFUSED: &str = "root alias try_files index types proxy_pass grpc_pass aut
     listen server_name set_real_ip_from real_ip_header ssl_verify_client ssl_client_certificate ssl_certificate ssl_certificate_key \
     ssl_reject_handshake proxy_ssl_verify proxy_ssl_certificate proxy_ssl_certificate_key proxy_ssl_trusted_certificate modsecurity";
 
-/// The directives that have no effect in a snippet. They restrict no caller, and in shoal apply to a whole listener or service, or not at
-/// all.
+/// The nginx directives that have no effect in an Ingress snippet. They restrict no caller, and their counterparts in shoal, if any, apply
+/// to a whole listener or service.
 const WITHOUT_EFFECT: &str = "satisfy ssl_protocols underscores_in_headers proxy_cache proxy_next_upstream proxy_ssl_name auth_request_set";
 
 /// An nginx configuration snippet with the name of the Ingress annotation that contains it.
@@ -59,11 +59,11 @@ pub(crate) struct IngressServer {
 /// One path of an Ingress.
 #[derive(Clone, Default, Hash)]
 pub(crate) struct IngressLocation {
-    /// The arguments of `location`. A path of type Prefix has two locations.
+    /// The arguments of each nginx `location` that is generated for the Ingress path. A path of type Prefix has two locations.
     pub(crate) patterns: Vec<Vec<String>>,
     pub(crate) variables: LocationVariables,
     pub(crate) snippets: Vec<Snippet>,
-    /// The expression and the target of `rewrite-target`.
+    /// The regular expression and the replacement of the nginx `rewrite` that the `rewrite-target` annotation asks for.
     pub(crate) rewrite: Option<(String, String)>,
     pub(crate) is_grpc: bool,
 }
@@ -75,7 +75,8 @@ pub(crate) struct LocationVariables(pub(crate) Vec<(&'static str, String)>);
 /// One rule converted from the nginx snippets of an Ingress: a set of requests and how they are handled. The first matching rule wins.
 #[derive(Clone, PartialEq, Hash, Debug)]
 pub(crate) struct SnippetRule {
-    /// The index of the location that forwards the requests, or else of the one they entered. `None` for the server's own directives.
+    /// The index of the Ingress path whose nginx location forwards the requests or, if none does, whose location they entered. `None` if
+    /// the directives of the `server` block itself handle them.
     pub(crate) location: Option<usize>,
     pub(crate) forwards: bool,
     /// The methods that the rule matches. Empty means all.
@@ -84,19 +85,20 @@ pub(crate) struct SnippetRule {
     pub(crate) path_regex: Option<String>,
     /// The route settings that the rule produces, including its `headers` and `query` conditions.
     pub(crate) keys: Keys,
-    /// Why the rule's requests are refused, if they are.
+    /// The reason why the requests of this converted rule are refused. `None` if they are not.
     pub(crate) closed: Option<String>,
     /// The differences from nginx that a caller could notice.
     pub(crate) differences: Vec<String>,
 }
 
 impl LocationVariables {
-    /// Substitutes the location's variables in `text`. Variables that depend on the request become `$(name)`.
+    /// Substitutes the nginx variables in `text` whose values come from the Ingress. Variables that depend on the request become `$(name)`.
     pub(crate) fn resolve(&self, text: &str) -> String {
         self.all().resolve(text)
     }
 
-    /// Returns `text` with placeholders for its variables. `captures` has the names of groups. The error names a variable that shoal lacks.
+    /// Converts the nginx variables in `text` into shoal placeholders. `captures` maps regex groups to the names of path captures. The
+    /// error names a variable that shoal lacks.
     pub(crate) fn template(&self, text: &str, captures: &BTreeMap<String, String>) -> Result<String, String> {
         let mut variables = self.all();
         variables.set_groups(captures.iter().map(|(number, name)| (number.clone(), format!("{{{name}}}"))).collect());
@@ -116,7 +118,7 @@ impl LocationVariables {
 }
 
 impl SnippetRule {
-    /// Whether a route needs `path_regex` to express this rule.
+    /// Whether this converted rule has a `path_regex`, or route settings that use a part of the request's path as a capture.
     pub(crate) fn depends_on_path(&self) -> bool {
         self.path_regex.is_some() || self.keys.iter().any(|(_, value)| values::has_capture(&value.to_string()))
     }
@@ -127,7 +129,7 @@ impl SnippetRule {
 struct Writer {
     serial: usize,
     differences: Vec<String>,
-    /// The reason why a snippet was left out of the generated server. `None` if none was.
+    /// The reason why an nginx snippet of an Ingress was left out of the generated `server` block. `None` if none was.
     closed: Option<String>,
 }
 
@@ -204,7 +206,8 @@ impl IngressServer {
         snippets.any(|(_, text)| text.split("if").skip(1).any(|rest| rest.trim_start().starts_with('(') && reads(rest)))
     }
 
-    /// Converts the server's snippets into rules for requests with this host and scheme, where given. The error says why that fails.
+    /// Converts the nginx snippets of an Ingress host into routing rules. If `host` or `is_tls` is given, the rules are for requests with
+    /// that host or scheme. The error says why the conversion fails.
     pub(crate) fn rules(&self, host: Option<&str>, is_tls: Option<bool>) -> Result<Vec<SnippetRule>, String> {
         let too_many = || format!("the snippets of the host make more than {RULES_MAX} routes");
         if self.locations.len() > RULES_MAX / 2 {

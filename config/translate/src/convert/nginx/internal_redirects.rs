@@ -96,7 +96,8 @@ impl<'a> Converter<'a> {
         self.add_rule(&inner, keys, rules);
     }
 
-    /// Continues the conversion in a named location. The requests have passed the `guards` of the location that they leave.
+    /// Continues the conversion in the named nginx location (`@name`) to which the directive `by` sends the requests. `guards` are the
+    /// access restrictions of the location that they leave, which still apply.
     pub(super) fn enter_named(&mut self, way: &Way<'a>, by: &Directive, named: &Rc<Location<'a>>, guards: Keys, rules: &mut Vec<Rule>) {
         self.ledger.converted(&by.origin);
         let mut way = Way { redirects: way.redirects + 1, earlier_guards: guards, ..way.clone() };
@@ -120,8 +121,8 @@ fn leads_to(directives: &[&Directive], paths: &Paths) -> bool {
     })
 }
 
-/// Reverses an nginx `rewrite` that replaces the path prefix of `way` with that of `changed`: returns the original request paths that it
-/// turns into `common`.
+/// Reverses an nginx `rewrite` that replaces the path prefix of `way` with that of `changed`. Returns the original request paths that it
+/// turns into `common`, a subset of the rewritten paths.
 fn before_rewrite(way: &Way<'_>, changed: &Paths, common: &Paths) -> Option<Paths> {
     let (Paths::Prefix(old), Paths::Prefix(new)) = (&way.paths, changed) else { return None };
     let start = format!("{old}{}", common.start().strip_prefix(new)?);

@@ -47,8 +47,8 @@ pub(super) struct Location<'a> {
     pub(super) scope: Scope<'a>,
     pub(super) comments: Vec<String>,
     pub(super) closed: Vec<String>,
-    /// Whether the location is closed (its route answers 503) and matches more paths than in nginx. Its own directives must then not be
-    /// offered for reopening it.
+    /// Whether the route for this nginx location answers 503 and matches more paths than the location does in nginx. The location's
+    /// converted settings must then not be written as comments that a user could enable.
     pub(super) is_too_wide: bool,
 }
 
@@ -90,8 +90,8 @@ impl<'a> Converter<'a> {
         self.named.get(target).or_else(|| self.locations.iter().find(|location| location.paths.contains(&path))).cloned()
     }
 
-    /// Returns the locations within `outer` in order of precedence, with `outer` last. nginx tries the `expressions` of enclosing blocks
-    /// after those in `outer`.
+    /// Returns the nginx locations within `outer` in order of precedence, with `outer` last. `expressions` are the regex locations of
+    /// enclosing blocks, which nginx tries after those in `outer`.
     fn ranked(&mut self, outer: Location<'a>, expressions: &[Location<'a>]) -> Vec<Location<'a>> {
         let mut own: Vec<Location<'a>> = Vec::new();
         for directive in outer.scope.own().all("location") {
@@ -205,7 +205,8 @@ impl<'a> Converter<'a> {
     }
 }
 
-/// Whether any of `directives`, or one nested in them, reads a group of `pattern`. A `rewrite` has numbered groups of its own.
+/// Whether any of the nginx `directives`, or one nested in them, refers to a capture group of the regular expression `pattern`. In a
+/// `rewrite`, `$1` and the like refer to its own pattern instead.
 fn reads_groups(directives: &[Directive], pattern: &str) -> bool {
     directives.iter().any(|it| {
         let has_own = it.name() == "rewrite" && !pattern.contains('<');

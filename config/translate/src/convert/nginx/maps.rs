@@ -91,9 +91,9 @@ impl<'a> Converter<'a> {
         is_early.then_some(resolved)
     }
 
-    /// Splits the requests of `way` by the entries of the first `map` that `written` reads, so that its variable has one value in each
-    /// part. The last part, which may be missing, has the default. Returns `None` if there is no such map, or no route can distinguish its
-    /// entries.
+    /// Splits the requests of `way` by the entries of the first nginx `map` whose variable occurs in the string `written`, so that the
+    /// variable has one value in each subset. Requests that get the map's default, if any, come last. Returns `None` if there is no such
+    /// map, or no route can distinguish its entries.
     pub(super) fn divide_by_map(&mut self, way: &Way<'a>, written: &str, guards: bool) -> Option<Vec<Way<'a>>> {
         let resolved = way.resolve(written);
         let is_map = |name: &&str| self.maps.contains_key(*name) && !way.variables.computed.contains_key(*name);

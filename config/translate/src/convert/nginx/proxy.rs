@@ -115,8 +115,8 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Returns the route keys that rewrite paths in redirects and cookies. By default nginx rewrites only a `Location` that has the name in
-    /// `proxy_pass`, so only if the endpoint was told that name.
+    /// Returns the route keys that rewrite paths in the endpoint's redirects and cookies. By default nginx rewrites only a `Location` with
+    /// the host name from `proxy_pass`, so that default applies (`by_default`) only if the endpoint receives that name.
     pub(super) fn rewritten_links(&mut self, way: &Way<'a>, pass: &Directive, by_default: bool, changes_path: bool) -> Keys {
         // A replacement that only adds attributes is for `cookie_flags`.
         let changes = |it: &&Directive| it.arg(1).split(';').next() != Some(it.arg(0));

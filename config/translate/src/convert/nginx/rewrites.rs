@@ -38,8 +38,8 @@ impl<'a> Converter<'a> {
         Rc::clone(self.expressions.entry((pattern.into(), ignores_case)).or_insert_with(|| Rc::new(of_nginx(pattern, ignores_case))))
     }
 
-    /// Returns the requests of `way` whose path matches `pattern`. If no route can match exactly those, the error has a superset of their
-    /// paths.
+    /// Returns those requests of `way` whose path matches the regular expression `pattern`. If no shoal route can match exactly those, the
+    /// error is a superset of their paths.
     pub(super) fn matched(&mut self, way: &Way<'a>, pattern: &str, ignores_case: bool, uses_groups: bool) -> Result<Matched<'a>, Paths> {
         let expression = self.expression(pattern, ignores_case);
         let current = way.current_paths().ok_or_else(|| way.paths.clone())?;
@@ -87,7 +87,7 @@ impl<'a> Converter<'a> {
         Ok(Matched { parts, is_for_all })
     }
 
-    /// Adds rules for the requests that a `rewrite` changes, and returns the other requests.
+    /// Converts the nginx `rewrite` in `step`: adds routing rules for the requests whose path it changes, and returns the other requests.
     pub(super) fn rewrite(&mut self, way: Way<'a>, step: &'a Directive, later: &[&'a Directive], rules: &mut Vec<Rule>) -> Option<Way<'a>> {
         let pattern = step.arg(0);
         let readers = later.iter().copied().take_while(|it| it.name() != "rewrite").chain([step]).chain(way.pass);
@@ -176,8 +176,8 @@ impl<'a> Converter<'a> {
     }
 }
 
-/// Returns the value of the only group of the nginx regular expression `pattern`, if that group captures the rest of every path of the form
-/// `path`.
+/// If the nginx regular expression `pattern` is a literal prefix followed by one group for the rest, returns the value of that group for
+/// the path template `path`. `None` if `pattern` has another form, or `path` does not begin with the prefix.
 fn group_after_start(pattern: &str, path: &str) -> Option<String> {
     let found = START_AND_REST.captures(pattern)?;
     let rest = path.strip_prefix(&found[2].replace('\\', "")).filter(|rest| rest.starts_with(&found[4]))?;

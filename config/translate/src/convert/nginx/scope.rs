@@ -18,7 +18,8 @@ pub(super) struct Block<'a> {
 }
 
 impl<'a> Block<'a> {
-    /// Collects the directives of a block that have to be converted, and classifies all others in the ledger.
+    /// Collects the directives of an nginx block that have to be converted. Records in `ledger` what becomes of all others, such as that
+    /// they are not needed or are lost.
     pub(super) fn read(directives: &'a [Directive], kind: BlockKind, ledger: &mut Ledger) -> Self {
         let mut block = Self::default();
         let earlier = ledger.take_reasons();

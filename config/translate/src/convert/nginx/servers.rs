@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 /// A group of listeners and hosts for whose requests an nginx `server` block yields the same rules.
 struct Audience {
-    /// The hosts of the requests. An empty string stands for all hosts that no server names.
+    /// The host names in this group. An empty string stands for all hosts that no nginx `server` block names.
     hosts: Vec<String>,
     listeners: Vec<String>,
     rules: Vec<Rule>,
@@ -88,7 +88,8 @@ impl<'a> Converter<'a> {
         Ok(())
     }
 
-    /// Converts a server for each listener and, if `reads_host`, for each host. Listeners and hosts with the same rules are merged.
+    /// Converts an nginx `server` block once for each listener and, if its directives read the host (`reads_host`), for each host.
+    /// Listeners and hosts that yield the same rules are merged into one group.
     fn audiences<'l>(
         &mut self,
         server: &Scope<'a>,
@@ -199,8 +200,8 @@ fn are_alike(a: &[Rule], b: &[Rule]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(is_same)
 }
 
-/// Returns the hosts that each server gets on a listener. `unnamed` says why some of a server's hosts are unknown. Each host in `asked` is
-/// listed for the server that gets it.
+/// Returns the hosts that each nginx `server` block gets on a listener. For each server, `names` has its host names, and `unnamed` the
+/// reasons why some are unknown. Each host in `asked`, which an `if` or `map` compares with, is listed for the server that gets it.
 fn hosts_on(listener: &Listener, names: &[Vec<String>], unnamed: &[Vec<String>], asked: &[String]) -> Vec<Hosts> {
     let mut owners: BTreeMap<&str, usize> = BTreeMap::new();
     let mut all = vec![Hosts::default(); names.len()];

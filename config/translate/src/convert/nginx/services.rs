@@ -5,8 +5,8 @@ use crate::convert::toml_text::{Keys, balance_by_hash, text};
 use serde_json::{Map, Value, json};
 
 impl<'a> Converter<'a> {
-    /// Defines the service for a `proxy_pass` and returns its name. `host` is the service's `host`, unless endpoints get the name in
-    /// `proxy_pass`.
+    /// Defines the shoal service for a `proxy_pass` and returns its name. `host` is the value for the service's `host` key. With `None`,
+    /// endpoints get the name in `proxy_pass` as their `Host` header.
     pub(super) fn service(&mut self, way: &Way<'a>, pass: &Directive, destination: &Destination<'_>, host: Option<String>) -> String {
         let upstream = self.upstreams.get(&destination.authority.to_ascii_lowercase()).cloned();
         let mut keys: Keys = match &upstream {

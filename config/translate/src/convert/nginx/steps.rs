@@ -116,7 +116,8 @@ impl<'a> Converter<'a> {
         way.comments.extend(self.ledger.take_comments());
     }
 
-    /// Converts an `if` or `limit_except`: adds rules for some requests, and returns those that continue with the next step.
+    /// Converts the nginx `if` or `limit_except` in `step`. Adds routing rules for the requests that it fully converts, and returns the
+    /// requests that still have to go through the `later` directives.
     fn condition(&mut self, mut way: Way<'a>, step: &'a Directive, later: &[&'a Directive], rules: &mut Vec<Rule>) -> Option<Way<'a>> {
         let condition = Condition::of(step);
         let known = holds_for(step, way.methods.first().map_or(OTHER_METHOD, String::as_str))
@@ -290,8 +291,8 @@ impl<'a> Converter<'a> {
     }
 }
 
-/// Drops the routing rules for a subset of requests in each nginx location where `others`, the rules for all other requests, have the same
-/// effect.
+/// Drops from `rules`, the routing rules for a subset of requests, those that are redundant: `others`, the rules for all other requests,
+/// have the same effect in the same nginx location.
 fn without_needless(rules: Vec<Rule>, others: &[Rule]) -> Vec<Rule> {
     let effects = |rules: &[Rule], position: usize| -> Vec<_> {
         let effect = |rule: &Rule| {

@@ -28,9 +28,11 @@ pub(super) struct Variables {
     /// The known values of nginx variables by name: from `set`, from groups of regular expressions, and from each `map` whose value is
     /// known.
     values: BTreeMap<String, String>,
-    /// What is known of the request, such as its scheme. Only conditions use it; headers keep their placeholders.
+    /// The known values of nginx variables that describe the request, such as `$scheme`. They are used only to evaluate conditions; header
+    /// values keep their placeholders.
     pub(super) facts: BTreeMap<&'static str, String>,
-    /// Variables that an `if` sets for some requests, in CEL. `None` if its condition is not understood.
+    /// A CEL expression for each nginx variable that an `if` sets for only some requests. `None` if the condition of the `if` cannot be
+    /// translated.
     pub(super) computed: BTreeMap<String, Option<String>>,
 }
 
@@ -102,7 +104,7 @@ pub(super) fn placeholders(resolved: &str) -> Result<String, String> {
     unknown.map_or(Ok(text.into_owned()), Err)
 }
 
-/// Says why `placeholders` has refused a variable.
+/// Returns the message that explains why an nginx variable could not be turned into a shoal placeholder.
 pub(super) fn why_refused(variable: &str) -> String {
     match placeholder(variable) {
         Some(_) => format!("a value with environment variables cannot also have `${variable}`"),

@@ -13,15 +13,15 @@ use std::rc::Rc;
 
 #[derive(Clone)]
 pub(super) struct Way<'a> {
-    /// The location that the caller's path leads to, after which the route is named.
+    /// The nginx location that the request's original path selects. The generated route is named after it.
     pub(super) entry: Rc<Location<'a>>,
-    /// The current location. It differs from `entry` after an internal redirect.
+    /// The nginx location that the requests are in. It differs from `entry`, the first one, after an internal redirect.
     pub(super) location: Rc<Location<'a>>,
     /// The directives in effect: those of the location, and of an `if` or `limit_except` that applies.
     pub(super) scope: Scope<'a>,
     pub(super) variables: Variables,
     pub(super) paths: Paths,
-    /// The methods of the requests. Empty means all.
+    /// The HTTP methods of the requests in this set. Empty means all.
     pub(super) methods: Vec<String>,
     pub(super) headers: Map<String, Value>,
     pub(super) query: Map<String, Value>,
@@ -31,7 +31,7 @@ pub(super) struct Way<'a> {
     pub(super) target: Option<String>,
     pub(super) phase: Phase,
     pub(super) pass: Option<&'a Directive>,
-    /// Whether an `if` or `limit_except` holds, which turns `try_files` off.
+    /// Whether the requests are within an nginx `if` or `limit_except` block that applies to them, which turns `try_files` off.
     pub(super) is_within_condition: bool,
     /// The number of nginx internal redirects that the requests have gone through.
     pub(super) redirects: u8,
@@ -95,7 +95,7 @@ impl<'a> Way<'a> {
         }
     }
 
-    /// Returns the subset of these requests that has one of `paths`.
+    /// Returns the subset of these requests whose path is in `paths`.
     pub(super) fn narrowed(&self, paths: Paths) -> Self {
         let rebase = |text: &str| rebased(text, &self.paths, &paths);
         let mut part = Self { target: self.target.as_deref().map(rebase), paths: paths.clone(), ..self.clone() };

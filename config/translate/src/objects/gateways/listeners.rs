@@ -137,8 +137,8 @@ impl Listener {
         self.refused.is_none() && !self.kinds.is_empty() && (!self.is_tls || !self.certificates.is_empty())
     }
 
-    /// Returns the name of the listener's socket. It includes the TLS mode, so that no connection from before a change of mode reaches the
-    /// routes.
+    /// Returns the name of the shoal listener (socket) that serves this Gateway listener. It includes the TLS mode, so that connections
+    /// opened before a change of mode cannot reach the routes.
     pub(super) fn socket_name(&self, gateway: &ObjectKey) -> String {
         let how = match (self.is_tls, &self.client_ca) {
             (false, _) => "",
@@ -177,7 +177,8 @@ impl Listener {
     }
 }
 
-/// Refuses the listeners that conflict with earlier ones, and gives the others their sockets. The first group is the Gateway's own.
+/// Refuses the Gateway listeners that conflict with earlier ones, and assigns each remaining valid one the shoal listener (socket) that
+/// serves it. `groups` has the Gateway's own listeners first, then those of each ListenerSet.
 pub(super) fn settle(gateway: &ObjectKey, groups: &mut [(&ObjectKey, Vec<Listener>)], is_served: bool) -> ListenersByPort {
     let mut by_port = ListenersByPort::new();
     for group in 0..groups.len() {

@@ -41,7 +41,8 @@ const OF_REACH: [&str; 12] = [
     "firewall",
 ];
 
-/// What a node remembers of the ports for Gateways.
+/// What a node remembers about the pod ports that it assigns to Kubernetes Gateways: which are in use, were freed recently, or could not be
+/// bound.
 #[derive(Clone, Default)]
 pub(in crate::objects) struct PortHistory {
     claimed: BTreeSet<u16>,
@@ -105,13 +106,13 @@ impl<'a> GatewayServices<'a> {
         ObjectKey::new(ObjectKind::Service, &self.settings.service_namespace, &name)
     }
 
-    /// Leaves the Service of a Gateway as it is.
+    /// Keeps the Kubernetes Service of a Gateway unchanged, so that it is not deleted as unused.
     pub(super) fn keep(&mut self, gateway: &ObjectKey) {
         self.unused.remove(&self.key(gateway));
     }
 
-    /// Plans the Service of a Gateway and returns its current state. Without `ports` the Service stays as it is, and so keeps its address.
-    /// With `may_have_more` it loses no port.
+    /// Plans the Kubernetes Service of a Gateway and returns its current state. If `ports` is empty, the Service stays as it is, and so
+    /// keeps its address. With `may_have_more`, which means that the Gateway may have unknown ListenerSets, no existing port is removed.
     pub(super) fn of_gateway(&mut self, gateway: &ObjectKey, spec: &GatewaySpec, mut ports: Vec<u16>, may_have_more: bool) -> ServiceState {
         let settings = self.settings;
         let key = self.key(gateway);

@@ -74,7 +74,8 @@ impl Canary {
         Ok(Self { key: key.clone(), backend: find_backend(key, &path.backend, cx)?, choices, weight, total })
     }
 
-    /// Splits the requests of the last route in `part`, which has one service, between that service and the canary.
+    /// Splits the requests of the last route in the configuration fragment `part` between that route's single service and the service of
+    /// the canary Ingress.
     pub(super) fn add_to(&self, part: &mut PartDraft, variant: &ServiceVariant, (owner, id): (&ObjectKey, &str)) {
         let service = self.backend.define(variant, part);
         let Some(own) = part.routes.last().and_then(|main| main.table.get("service")).map(|entry| entry.value.clone()) else { return };

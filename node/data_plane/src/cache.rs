@@ -47,7 +47,8 @@ use std::{
 };
 use tokio::{sync::Notify, time::sleep};
 
-/// How long after the beginning of its fetch a response is used at most. A node that is cut off for longer would miss purges.
+/// The longest time for which a cached response is used, from the beginning of its fetch. A node that is cut off from its cluster for
+/// longer would miss purges.
 const USED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 const _: () = assert!(USED_FOR.as_secs() < REMEMBERED_FOR.as_secs());
 
@@ -70,7 +71,7 @@ pub struct ResponseCache {
     pub(crate) purged: Notify,
     /// The logs of purges that members exchange. `None` without a cluster.
     logs: Option<Mutex<PurgeLogs>>,
-    /// Notifies all waiting tasks whenever the purge logs have grown.
+    /// Notifies all waiting tasks whenever cache purges have been added to the logs that cluster members exchange.
     pub(crate) logs_grown: Notify,
 }
 
@@ -109,7 +110,8 @@ impl ResponseCache {
         is_usable.then_some(Usable { response, softly_purged })
     }
 
-    /// Removes purged and unwanted responses. The rest are marked as unpurged until now, so `purge_times` may forget earlier purges.
+    /// Removes the cached responses that were purged, or that `is_wanted` rejects. The rest are marked as not purged up to now, so that
+    /// `purge_times` may drop earlier purges.
     pub(crate) fn sweep(&self, is_wanted: impl Fn(&StoredResponse) -> bool) {
         let now = {
             let _recording = self.recording.lock();
@@ -151,7 +153,8 @@ impl ResponseCache {
         is_current
     }
 
-    /// Stores an item that another node has fetched.
+    /// Stores a cache entry from the region's shared cache. A response is ignored if it is not for the key `asked_for`, or is too large to
+    /// keep now.
     pub(crate) fn insert_shared(&self, item: SharedItem, asked_for: CacheKey) {
         match item {
             SharedItem::Response(response) if !self.store.may_keep(response.body.bytes.len()) => {}
@@ -161,7 +164,8 @@ impl ResponseCache {
         }
     }
 
-    /// Purges at this node at once, and logs the purges for the other members. Returns the log position that they have to reach.
+    /// Purges this node's cache at once, and appends the purges to the log that is replicated to the other members. Returns the log
+    /// position that they have to reach; `None` without a cluster.
     pub fn purge(&self, purges: &[Purge]) -> Option<PurgePosition> {
         let now = self.world.now();
         self.record(purges);
@@ -171,7 +175,7 @@ impl ResponseCache {
         Some(position)
     }
 
-    /// Schedules repeated purges of the tags, for a write that its endpoint may still be working on.
+    /// Schedules repeated cache purges of the tags, after a write request that got no response: its endpoint may still carry out the write.
     pub(crate) fn purge_again_later(&self, tags: &[Tag]) {
         lock(&self.repeated).add(tags, self.world.now());
         self.has_repeated.notify_one();
@@ -191,7 +195,8 @@ impl ResponseCache {
         }
     }
 
-    /// Whether another member caches routes that this node does not know to be cached. `own` is the digest of this node's cached routes.
+    /// Whether another cluster member caches responses for a different set of routes than this node does. `own` is the digest of this
+    /// node's cached routes.
     #[inline]
     pub(crate) fn is_elsewhere_too(&self, own: u64) -> bool {
         let others = self.other_caches.load(Relaxed);

@@ -48,7 +48,7 @@ const FIRST_BYTE_WAIT: Duration = Duration::from_millis(250);
 /// The events that a task which accepts connections waits for.
 enum AcceptEvent {
     Accepted(io::Result<(BoxStream, SocketAddr)>),
-    /// The address belongs to another listener now.
+    /// The configuration has assigned the bound address to another listener.
     Renamed,
     Closed,
 }

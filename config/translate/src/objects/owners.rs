@@ -31,15 +31,17 @@ pub(super) struct Claim {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum ClaimKind {
     Routes,
-    /// A listener claims the host. With a wildcard it would also get the subdomains for which other namespaces have routes.
+    /// A Gateway API listener claims the host name. A new claim to a wildcard is refused if another namespace owns a host below it, because
+    /// the listener would get that host's requests too.
     Listener,
-    /// The host is claimed as an alias. An alias gets only hosts that no route names.
+    /// An Ingress claims the host name as an alias of its own host. An alias gets only host names that no route names.
     Alias,
     /// The host is named for an ACME challenge. This gives no ownership, and is refused if another namespace owns the host.
     Challenge,
 }
 
-/// Records which Kubernetes namespace owns each host name: the namespace of each granted claim, keyed by the claim's other fields.
+/// Records which Kubernetes namespace owns each host name. The key identifies a granted claim to a host name, and the value is the
+/// namespace that made it.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub(super) struct OwnerRecord(BTreeMap<String, Arc<str>>);
 
@@ -118,7 +120,8 @@ impl OwnerRecord {
         Self(text.lines().filter_map(|line| line.trim().rsplit_once(' ')).map(|(claim, owner)| (claim.into(), owner.into())).collect())
     }
 
-    /// Returns the ConfigMap to write for these decisions on host owners. `Ok(None)` if it is up to date, or if its content is not known.
+    /// Returns, as JSON, the ConfigMap that records which namespace owns each host according to `parts`. `Ok(None)` if the existing
+    /// ConfigMap is up to date, or if its content is not known.
     pub(super) fn wish(parts: [&Self; 2], store: &ObjectStore, key: &ObjectKey) -> Result<Option<Arc<str>>, RecordTooLarge> {
         let all = Self(parts.iter().flat_map(|part| part.0.clone()).collect());
         if store.is_unknown(key.kind, &key.namespace) || store.unfetched_version(key).is_some() || all == Self::read(store, key) {

@@ -21,7 +21,8 @@ use std::{cell::RefCell, collections::BTreeMap, fmt, sync::Arc};
 /// The route keys that say which requests a route matches.
 const MATCHING: [&str; 7] = ["id", "match", "listen", "headers", "query", "path_regex", "priority"];
 
-/// The priority of a host's final route. It is below the routes of all rules, which have no priority or a positive one.
+/// The priority of the catch-all route that refuses a host's requests when no other route matches. It is below the routes of all rules,
+/// which have no priority or a positive one.
 pub(super) const LAST_PRIORITY: i32 = -2;
 
 #[derive(Clone, Default)]

@@ -21,7 +21,7 @@ pub(super) struct PodSource {
     pub(super) tls: bool,
     /// A hash of the inputs that the service's endpoints were made from. `None` before the first update.
     pub(super) stamp: Option<u64>,
-    /// Whether an endpoint was left out, because it is a port of shoal.
+    /// Whether one of the Service's endpoints was left out, because its address and port are those of one of shoal's own pods.
     pub(super) names_own_port: bool,
 }
 

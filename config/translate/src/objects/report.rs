@@ -41,9 +41,10 @@ pub struct ObjectReport {
     pub lines: Vec<String>,
     /// The number of Ingresses and routes.
     pub all: usize,
-    /// The number of Ingresses and routes for which no caller could notice a difference.
+    /// The number of Ingresses and Gateway API routes that shoal would serve as written, with no difference that a caller could notice.
     pub working: usize,
-    /// Whether no caller could notice a difference in any Ingress, route or Gateway, or in the ConfigMap of ingress-nginx.
+    /// Whether shoal would serve every Ingress, route and Gateway, and the settings in the ConfigMap of ingress-nginx, with no difference
+    /// that a caller could notice.
     pub is_same: bool,
 }
 

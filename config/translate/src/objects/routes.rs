@@ -34,7 +34,7 @@ struct Place<'a> {
     hosts: BTreeSet<String>,
 }
 
-/// What is wrong with the rules of a route, at one Gateway.
+/// The unresolved references and invalid rules of a Gateway API route, at one Gateway.
 #[derive(Default)]
 struct RuleProblems {
     unresolved: Option<Problem>,
@@ -104,8 +104,8 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
     outcome
 }
 
-/// Records the host names that a Gateway API route claims for its namespace. A listener of a ListenerSet outside the Gateway's namespace
-/// does not keep a route from naming its host: their claims decide which of the two gets it.
+/// Records the host names that a Gateway API route claims for its namespace. The route also claims a host for which a ListenerSet outside
+/// the Gateway's namespace has a more specific listener: the two claims then decide which gets the host.
 fn claim_hosts(
     (route, kind): (&ObjectKey, ClaimKind),
     hosts: &[String],

@@ -36,7 +36,7 @@ const SERVICE_KEYS: &[&str] =
 #[derive(Clone, Default)]
 pub(super) struct Settings {
     pub(super) keys: Table,
-    /// For a Gateway: the keys that the settings of its routes may not have.
+    /// In the settings of a Gateway: the route keys, such as `auth`, that the settings of its routes may not override.
     locked: Vec<String>,
     definitions: BTreeMap<(String, String), Table>,
     files: ObjectFiles,
@@ -124,7 +124,8 @@ impl Settings {
         Ok(keys)
     }
 
-    /// Removes the authentication keys, because an ACME challenge brings no credential. They stay if the Gateway has locked `auth`.
+    /// Removes the authentication keys from these settings, for a route that serves ACME challenges, whose requests have no credentials.
+    /// The keys stay if the Gateway has locked `auth` against changes by routes.
     pub(super) fn without_login(mut self) -> Self {
         if !self.locked.iter().any(|key| key == "auth") {
             self.keys.take(&["auth", "scopes", "roles", "claims"]);
@@ -257,8 +258,8 @@ pub(super) fn check_url(url: &str, user: &ObjectKey, cx: &Context<'_>) -> Result
     }
 }
 
-/// Replaces references to the ConfigMap's own providers and limits with their private names, and checks that references to other
-/// definitions are allowed.
+/// Replaces references to the providers and limits that a settings ConfigMap defines with their unique internal names from `own`, and
+/// checks that references to other definitions are allowed.
 fn resolve_names(
     value: &mut Value,
     kind: &str,

@@ -29,7 +29,8 @@ pub(super) struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Returns the fields of the status as they are to be written. Entries and conditions of other controllers keep their places.
+    /// Merges the `wanted` status of a Kubernetes object into its `present` one. Returns the fields to write, and how they differ from the
+    /// present ones. Entries and conditions of other controllers keep their positions.
     pub(super) fn merge(&self, wanted: &Value, present: &Value) -> (Value, Difference) {
         let merged = self.fields(wanted, present);
         let present: Value = members(wanted).map(|(key, _)| (key.clone(), present[key].clone())).collect::<Map<_, _>>().into();

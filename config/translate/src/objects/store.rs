@@ -97,7 +97,8 @@ impl ObjectStore {
         self.unknown.iter().any(|(own_kind, own)| *own_kind == kind && (own.is_empty() || **own == *namespace))
     }
 
-    /// Whether no core kind of Gateway API has failed to be listed, so that an object missing from the store does not exist.
+    /// Whether the API server has refused to list none of GatewayClasses, Gateways and HTTPRoutes, so that such an object does not exist if
+    /// the store lacks it.
     pub(super) fn knows_gateway_api(&self) -> bool {
         !self.unknown.iter().any(|(kind, _)| kind.is_core_of_gateway_api())
     }
@@ -162,7 +163,8 @@ impl ObjectStore {
         self.data.retain(|key, _| is_named(key));
     }
 
-    /// Returns a counter that changes whenever anything changes that a translation may depend on.
+    /// Returns the store's change counter. It changes with every change to the Kubernetes objects that may affect their translation into
+    /// configuration.
     pub fn clock(&self) -> u64 {
         self.clock
     }

@@ -19,7 +19,7 @@ pub(super) struct Entry {
 /// Where a configuration value comes from. This also decides what happens if the value is invalid.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Origin {
-    /// A ConfigMap with settings, with the place in it, such as `ConfigMap shop/orders, line 3`.
+    /// The value comes from a ConfigMap with shoal settings. Holds its location, such as `ConfigMap shop/orders, line 3`.
     Settings(Arc<str>),
     /// The value comes from an annotation that is essential: if it is invalid, its Ingress refuses all requests.
     Required(Arc<str>),

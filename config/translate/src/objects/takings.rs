@@ -8,7 +8,7 @@ use super::{
 use config::{GatewayConfig, HostPattern, PathSegment, Route, RouteMatcher, RouteRefusal};
 use std::{cell::RefCell, collections::BTreeMap};
 
-/// The most other routes that each route is compared with, so that the cost is linear in the number of routes.
+/// The most other routes that each route is checked against for overlapping matches, so that the cost is linear in the number of routes.
 const COMPARED_MAX: usize = 32;
 const FOUND_MAX: usize = 1_000;
 
@@ -76,7 +76,8 @@ fn is_compared(route: &Route) -> bool {
     route.matcher.http_only_hosts.is_none() && route.object_rules().is_none_or(|rules| rules.refusal != Some(RouteRefusal::NoRoute))
 }
 
-/// The shortest path of a match, as far as it is literal.
+/// Returns a short example path for a route's match: its literal segments with `any` for each capture, or the literal start of its regular
+/// expression.
 fn sample_path(matcher: &RouteMatcher) -> String {
     if let Some(regex) = &matcher.path_regex {
         let text = regex.as_str().trim_start_matches("^(?:").trim_start_matches("(?i)").trim_start_matches('^');

@@ -17,7 +17,7 @@ const ROUTES_PER_EXPRESSION: usize = 10;
 #[derive(Clone)]
 pub(super) enum Selection {
     All,
-    /// All routes are served except those for hosts that other namespaces own.
+    /// All routes of the Kubernetes object are served, except those for hosts that other namespaces own.
     Some(Box<Problem>),
     Refused(Box<Problem>),
 }
@@ -62,7 +62,8 @@ pub(super) struct Tenants<'a> {
     protecting: HashMap<Arc<str>, Size>,
 }
 
-/// Whether a Kubernetes object protects its routes itself. If it were dropped, a wider, open route could get its requests.
+/// Whether a Kubernetes object has access restrictions of its own on its routes. If it were dropped, a less specific route without
+/// restrictions could get its requests.
 fn protects(outcome: &Outcome) -> bool {
     outcome.has_own_guards && outcome.routes().any(|route| route.protection().has_guards())
 }

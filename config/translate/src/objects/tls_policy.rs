@@ -16,7 +16,7 @@ use config::{CertificateCheck, documents::ObjectFiles};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The most ancestors in the status of a TLS policy, as the Gateway API specifies.
+/// The most ancestors (Gateways) that the status of a BackendTLSPolicy lists, as the Gateway API specifies.
 const ANCESTORS_MAX: usize = 16;
 
 /// A BackendTLSPolicy that targets the backend of a route, with the Gateway of that route.
@@ -80,7 +80,8 @@ fn authorities(
     Ok(Some(path.display().to_string()))
 }
 
-/// Builds the status of a TLS policy. `gateways` are those whose routes use it, each with whether it has lost all its conflicts there.
+/// Builds the status of a BackendTLSPolicy. `gateways` are those whose routes use it, each with whether older policies for the same targets
+/// override it everywhere on that Gateway.
 pub(super) fn status(policy: &Body, gateways: &BTreeMap<&ObjectKey, bool>, controller: &str, cx: &Context<'_>) -> Value {
     let validation = policy.spec::<PolicySpec>().unwrap_or_default().validation;
     let unresolved = (!gateways.is_empty()).then(|| authorities(&policy.key, &validation, &mut ObjectFiles::new(), cx));

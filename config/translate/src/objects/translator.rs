@@ -30,12 +30,12 @@ use std::{
 pub(super) struct Outcome {
     pub(super) parts: Vec<BuiltPart>,
     pub(super) status: Option<Arc<str>>,
-    /// The listeners that the route is attached to, each as its parent and its position there.
+    /// The listeners that the Gateway API route is attached to, each as its Gateway or ListenerSet and its index there.
     pub(super) attached: Vec<(ObjectKey, usize)>,
     pub(super) policies: Vec<PolicyUse>,
     pub(super) certificates: Vec<HostCertificate>,
     pub(super) files: ObjectFiles,
-    /// The hosts that a route names, each with its Gateway. Empty if hosts are shared.
+    /// The claims of a Gateway API route to host names for its namespace, each with its Gateway. Empty if namespaces may share hosts.
     pub(super) claims: Vec<(ObjectKey, Claim)>,
     /// Whether the Kubernetes object asks for access restrictions beyond those that all routes get by default.
     pub(super) has_own_guards: bool,
@@ -194,7 +194,8 @@ impl Translator {
         true
     }
 
-    /// Makes the next translation check everything again, after the node has failed to prepare a configuration that passed the checks.
+    /// Drops the cached translations, so that all Kubernetes objects are translated and checked again. To be called after the node has
+    /// failed to prepare a configuration that passed those checks.
     pub fn forget(&mut self) {
         let Self { base, shared_stamp, ports, is_report, owners, hosts, .. } = std::mem::take(self);
         *self = Self { base, shared_stamp, ports, is_report, owners, hosts: hosts.only_owners(), ..Self::default() };
@@ -254,7 +255,8 @@ impl Translator {
         self.own_problems().into_iter().chain(self.merged.iter().flat_map(|merged| takings::find(merged))).collect()
     }
 
-    /// Returns the problems of each Kubernetes object, except those about routes that take requests from each other.
+    /// Returns the problems found in each Kubernetes object, except those about overlapping routes, where one route matches requests meant
+    /// for another.
     fn own_problems(&self) -> Vec<(ObjectKey, Problem)> {
         let of_objects = self.objects.iter().flat_map(|it| it.all_notes().map(|note| (it.body.key.clone(), note.clone())));
         let mut parents: Vec<_> = self.gateways.parents.iter().collect();

@@ -25,7 +25,7 @@ const GATEWAY_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WriteMethod {
     Create,
-    /// A merge patch.
+    /// Updates the Kubernetes object with a JSON merge patch.
     Patch,
     Delete,
 }
@@ -41,7 +41,7 @@ pub struct Write {
 }
 
 impl Write {
-    /// Returns the `resourceVersion` that this write replaces, which is empty if the object does not exist.
+    /// Returns the `resourceVersion` of the Kubernetes object that this write replaces. It is an empty string if the object does not exist.
     fn replaces(&self) -> Option<&str> {
         self.body["metadata"]["resourceVersion"].as_str().or(self.body["preconditions"]["resourceVersion"].as_str()).or(Some(""))
     }
@@ -50,7 +50,8 @@ impl Write {
 pub enum WriteResult {
     /// The write succeeded. Holds the object's new `resourceVersion`.
     Done(Arc<str>),
-    /// The object was changed, deleted or created in the meantime, which the watch will show.
+    /// The write was refused because the Kubernetes object was changed, deleted or created in the meantime. The watch on the API server
+    /// will deliver that change.
     Outdated,
     Failed,
 }

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 /// The largest body that is copied or compared for traffic mirroring, in bytes, also after decompression.
 pub(crate) const BODY_MAX: usize = 1 << 20;
 
-/// JSON with more values is compared byte for byte.
+/// The most JSON values in a response that is compared with its mirror's field by field. A body with more is compared byte for byte.
 const VALUES_MAX: usize = 100_000;
 
 /// The most differences that are recorded between a response and its mirror's.
@@ -52,7 +52,7 @@ enum Content {
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Difference {
-    /// The path of the field that differs. Empty for the response as a whole.
+    /// The JSON path of the field in which a response and its mirror's differ. Empty if the difference concerns the response as a whole.
     pub(crate) path: Vec<JsonStep>,
     pub(crate) kind: DifferenceKind,
 }

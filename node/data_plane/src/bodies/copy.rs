@@ -22,7 +22,7 @@ pub(crate) type Copied = Result<Bytes, CopyFailure>;
 pub(crate) struct BodyCopy {
     bytes: Vec<u8>,
     size_max: usize,
-    /// The memory reserved for the copy. Like `receiver`, it is `None` once the copy has ended.
+    /// The memory reserved for the copy of the body. It is `None` once copying has ended, and so is `receiver`.
     memory: Option<ReservedMemory>,
     receiver: Option<Box<dyn FnOnce(Copied) + Send + Sync>>,
 }

@@ -54,7 +54,7 @@ pub(crate) struct RequestEnd {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Charge {
-    /// The cost to charge, between `min` and `max` of the route.
+    /// The cost that the request is charged against its limits, between the `min` and `max` of the route's cost settings.
     pub(crate) cost: u64,
     pub(crate) basis: CostBasis,
 }
@@ -77,7 +77,7 @@ impl CostBasis {
         self.words().0
     }
 
-    /// Describes for operators how the cost came about.
+    /// Returns an explanation for operators of how the cost charged for a request was determined.
     pub fn text(self) -> &'static str {
         self.words().1
     }

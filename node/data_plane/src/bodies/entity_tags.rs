@@ -13,7 +13,8 @@ pub(crate) fn suffix(steps: &[BodyStep]) -> String {
     suffix_of(&serde_json::json!(steps).to_string())
 }
 
-/// Returns the `ETag` suffix for any string that describes body changes.
+/// Returns the suffix that is appended to the `ETag` of an edited response: a hash of `changes`, which may be any string that describes the
+/// edits.
 pub(crate) fn suffix_of(changes: &str) -> String {
     let mut hash = FnvHasher::default();
     hash.write(changes.as_bytes());

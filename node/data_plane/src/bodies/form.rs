@@ -48,7 +48,8 @@ pub(super) fn parameter<'h>(header: &'h str, wanted: &str) -> Option<&'h str> {
     Some(value).filter(|value| !value.is_empty() && !value.contains(['"', '\\']))
 }
 
-/// Returns up to `max` schema violations of the first way to read a form, or none if another way fits the schema.
+/// Validates a form against its schema in each way that its strings can be converted to JSON. Returns no violations if one conversion fits,
+/// and otherwise up to `max` violations of the first.
 pub(super) fn violations(fields: &FormFields, form: &ApiForm, schema: &BodySchema, max: usize) -> Vec<SchemaViolation> {
     // A page sends all its fields, and frameworks take an empty one for absent.
     let may_drop_empty = form.is_lenient && fields.iter().any(|(_, value)| value.is_empty());

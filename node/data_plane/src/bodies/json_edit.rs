@@ -17,7 +17,7 @@ use std::{borrow::Cow, ops::Range};
 /// Options for editing one JSON body: how names match, whether it is an error response, and how large it may become.
 #[derive(Clone, Copy)]
 pub(crate) struct EditRules {
-    /// Whether `unit_price` and `unitPrice` are one name.
+    /// Whether JSON field names match as in protobuf's JSON mapping, where `unit_price` and `unitPrice` name the same field.
     pub(crate) is_protobuf: bool,
     /// Whether the body is an error response. Such a body is not wrapped in an object, and is unwrapped only if it can be.
     pub(crate) is_error: bool,
@@ -67,7 +67,8 @@ pub(crate) fn apply<'t>(edits: &JsonEdits, values: &[Option<String>], text: &'t 
     }
 }
 
-/// Whether `remove` or `set` takes the field with these names, or one that contains it; `with_keep`, also whether `keep` drops it.
+/// Whether the `remove` or `set` edits remove or overwrite the JSON field at the path `names`, or a field that contains it. With
+/// `with_keep`, a field that the `keep` edit drops counts as well.
 pub(crate) fn hides(edits: &JsonEdits, names: &[JsonStep], with_keep: bool, rules: EditRules) -> bool {
     let paths = edits.remove.iter().chain(edits.set.iter().map(|(path, _)| path)).map(|path| &path.0[..]).collect::<OpenPaths<'_>>();
     let changes = |paths: &[Steps<'_>], keeps| {
@@ -198,7 +199,7 @@ impl Editor<'_> {
         if self.is_at_scalar() { self.replace_value("null") } else { self.filter(paths, true) }
     }
 
-    /// Removes the fields at these paths, or all but them.
+    /// Removes the JSON fields at these paths or, if `keeps` is true, all other fields.
     fn filter(&mut self, paths: &[Steps<'_>], keeps: bool) -> Result<(), JsonError> {
         match self.scanner.peek() {
             b'{' if !paths.is_empty() || keeps => self.filter_object(paths, keeps),
@@ -258,7 +259,7 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Calls `leaf` for each object at this path.
+    /// Calls `leaf` for each JSON object at the path `steps`, descending into all items of the arrays on the way.
     fn visit(&mut self, steps: Steps<'_>, leaf: Leaf<'_>) -> Result<(), JsonError> {
         let names = &steps[steps.iter().take_while(|step| **step == JsonStep::Each).count()..];
         let is_list = match self.scanner.peek() {

@@ -24,13 +24,13 @@ pub(super) struct JsonScanner<'t> {
     depth: usize,
 }
 
-/// An object or a list that has been opened.
+/// A JSON object or array that the scanner has entered, and whose entries it is reading.
 pub(super) struct Container {
     close: u8,
     is_first: bool,
 }
 
-/// A member of an object or an item of a list. The scanner stands at its value.
+/// A member of a JSON object or an item of an array. When it is returned, the scanner is positioned at its value.
 pub(super) struct Entry {
     /// The range from the end of the previous entry to the start of this one. Empty for the first.
     pub(super) separator: Range<usize>,

@@ -8,10 +8,11 @@ use std::sync::{
 
 pub(crate) const TOTAL_MAX: usize = 256 << 20;
 
-/// The largest body that counts as small, in bytes. Larger bodies leave a quarter of the memory to small ones.
+/// The largest body that counts as small, in bytes. Larger bodies may not use the last quarter of the memory budget, which is kept for
+/// small ones.
 const SMALL_MAX: usize = 64 << 10;
 
-/// The memory budget for bodies, with the bytes in use.
+/// A limit on the total memory for bodies that a node buffers or compresses, with the number of bytes in use.
 #[derive(Clone, Debug)]
 pub struct MemoryBudget {
     used: Arc<AtomicUsize>,
@@ -31,7 +32,7 @@ pub(crate) struct ReservedMemory {
     budget: MemoryBudget,
 }
 
-/// A body whose memory counts for as long as any part of it is held.
+/// A buffered body that counts against the memory budget for as long as any part of it is referenced.
 struct HeldBody {
     bytes: Vec<u8>,
     _memory: ReservedMemory,

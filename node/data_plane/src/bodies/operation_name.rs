@@ -5,7 +5,7 @@
 use serde::de::{Deserializer, IgnoredAny, MapAccess, Visitor};
 use std::{collections::HashSet, fmt};
 
-/// The most names of one JSON object that are compared with each other.
+/// The most member names of one JSON object that are checked for duplicates. A body with more in one object is refused as ambiguous.
 const NAMES_MAX: usize = 10_000;
 
 /// Why the operation that a request calls cannot be read unambiguously from its JSON body.
@@ -69,7 +69,8 @@ pub(crate) fn has_lookalike<'k>(text: &str, mut known: impl Iterator<Item = &'k 
     known.any(|known| known != text && folded(known) == own)
 }
 
-/// Trims a string and folds its case. Go's decoder also takes the long s for an s, and the kelvin sign for a k.
+/// Trims a string and folds its case, to find names that an endpoint could take for the same. As in Go's JSON decoder, the long s counts as
+/// `s` and the kelvin sign as `k`.
 fn folded(text: &str) -> String {
     text.trim_matches(|it: char| it.is_whitespace() || it.is_control()).to_uppercase().to_lowercase()
 }
@@ -138,7 +139,7 @@ struct Text;
 /// A serde visitor that accepts any JSON value, and searches it for the wanted members if it is an object.
 struct Inner<'a>(Wanted<'a>);
 
-/// Has a visitor pass over every kind of value that it has no method for.
+/// Implements the methods of a serde visitor for null, booleans, numbers and arrays. Each skips the value and returns `$other`.
 macro_rules! passes_over {
     ($other:expr) => {
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

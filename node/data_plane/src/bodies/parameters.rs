@@ -102,12 +102,14 @@ fn of_texts(parameter: &ApiParameter, texts: &[String]) -> Result<Vec<Reading>, 
     Ok(whole.into_iter().chain(of_parts(shape, parts, parameter.explodes)).chain(text_if_object(shape, text)).collect())
 }
 
-/// Keeps a string that was sent for an object parameter, so that it fails the check instead of counting as absent.
+/// If the parameter's schema allows neither a scalar nor a list, returns `text` as a plain string, so that it fails validation instead of
+/// counting as absent.
 fn text_if_object(shape: &ValueShape, text: String) -> Option<Reading> {
     (!shape.may_be_scalar() && shape.items.is_none()).then_some(Reading::Text(text))
 }
 
-/// Returns the possible readings of a parameter that was split at its separators: as an object and as a list, where its schema allows.
+/// Returns the possible interpretations of an OpenAPI parameter whose value was split at its separators into `parts`: as an object and as a
+/// list, where its schema allows.
 fn of_parts(shape: &ValueShape, parts: Vec<String>, has_equals: bool) -> Vec<Reading> {
     let mut readings = Vec::new();
     let is_empty = parts == [""];

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 /// The most bracketed names that are split off a field name such as `a[b][c]`. The rest counts as part of the last.
 const BRACKETS_MAX: usize = 8;
 
-/// One way to read a parameter or a form, before its values get their types.
+/// One interpretation of a request parameter or a form as nested lists and objects. Its values are still strings, not yet converted to the
+/// types of the schema.
 pub(super) enum Reading {
     Text(String),
     List(Vec<Reading>),
@@ -31,7 +32,8 @@ pub(super) fn brackets(text: &str) -> Option<Vec<&str>> {
 }
 
 impl Reading {
-    /// Builds a nested value from the fields of a form. A field that occurs again becomes a list. An empty name is the next entry of one.
+    /// Builds a nested value from the fields of a form, each given as a path of names. A repeated field becomes a list. An empty name, as
+    /// in `a[]`, appends an item to a list.
     pub(super) fn of_fields<'n>(fields: impl Iterator<Item = (Vec<&'n str>, String)>) -> Self {
         let mut top = Self::Fields(BTreeMap::new());
         for (names, value) in fields {

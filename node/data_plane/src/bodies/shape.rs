@@ -7,10 +7,11 @@ use config::{BodyFormat, MULTIPART_FORM};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The largest body whose structure is recorded, in bytes, also after decompression. The work is done on the request's worker thread.
+/// The largest request body, in bytes, whose structure is recorded for checking draft configurations against recent requests. It also
+/// applies after decompression. The work is done on the request's worker thread.
 pub(crate) const SIZE_MAX: usize = 64 << 10;
 
-/// The most parts that the recorded structure of a body may have. A larger structure is not kept.
+/// The most values, nested ones included, in the structure that is recorded of a sampled request body. A larger structure is not kept.
 const PARTS_MAX: usize = 1_000;
 
 /// Whether bodies of this content type can be validated against a schema: JSON, URL-encoded forms and multipart forms.

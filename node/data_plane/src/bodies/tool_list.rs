@@ -45,7 +45,7 @@ fn parts(json: &str, opening: char) -> Option<Vec<&str>> {
     }
 }
 
-/// Finds a value among the `parts` of an object.
+/// Returns the JSON text of the member `name` of an object. `parts` has the texts of the object's names and values, alternating.
 fn member<'j>(parts: &[&'j str], name: &str) -> Option<&'j str> {
     parts.chunks_exact(2).find(|pair| serde_json::from_str::<String>(pair[0]).is_ok_and(|own| own == name)).map(|pair| pair[1])
 }

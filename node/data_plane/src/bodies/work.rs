@@ -64,9 +64,9 @@ pub(crate) struct BodyRules {
     pub(crate) is_checked: bool,
 }
 
-/// What the head of a message decides about its body.
+/// How a body is treated, as decided from the headers of its message: it is streamed, buffered whole, or refused.
 pub(crate) enum BodyReading {
-    /// The body is streamed. Holds any fault that a check in shadow mode has found.
+    /// The body is streamed without buffering. Holds any fault found by a check in shadow mode, which reports faults but refuses nothing.
     Stream(Option<BodyFault>),
     Whole,
     /// The body is refused unless it turns out to be empty.
@@ -79,7 +79,7 @@ pub(crate) struct BodyWork {
     pub(crate) body: Bytes,
     /// The JSON values that the `set` edits write into the body: one for each path of each edit, in order.
     pub(crate) set_values: Vec<Option<String>>,
-    /// What templates read beside the body.
+    /// The request variables that the route's body templates use in addition to the body, as names and values.
     pub(crate) variables: Vec<(String, Value)>,
     pub(crate) is_protobuf: bool,
     pub(crate) memory: MemoryBudget,
@@ -100,14 +100,14 @@ enum Check<'r> {
     Operation(&'r ApiOperation),
 }
 
-/// A body's schema, with the way in which the body becomes JSON if it is a form.
+/// The schema that a body has to fit and, if the body is a form, the rules for converting it to JSON first.
 type SchemaUse<'r> = (&'r Arc<BodySchema>, Option<&'r ApiForm>);
 
 /// A body with its content headers, as it is passed from one transformation step to the next.
 struct Content {
     bytes: Bytes,
     head: ContentHead,
-    /// The number of values in the body, once it is known to be unambiguous JSON.
+    /// The number of JSON values in the body. `None` until the body has been checked to be valid JSON without duplicate names.
     values: Option<usize>,
 }
 
@@ -137,7 +137,7 @@ impl BodyRules {
         self.checks(false).chain(self.checks(true)).next().is_some()
     }
 
-    /// Decides from the head how to treat a body, which may not be empty.
+    /// Decides from the message's headers whether its body is streamed, buffered or refused, assuming that the body is not empty.
     pub(crate) fn reading(&self) -> BodyReading {
         if let Some(Err(fault)) = self.steps().first().map(|step| self.can_read(step, &self.head)) {
             return BodyReading::Refuse(fault);
@@ -201,7 +201,8 @@ impl<'r> Check<'r> {
 }
 
 impl BodyWork {
-    /// Checks and changes the body if that is quick. `None` if the work needs a thread of its own.
+    /// Validates and transforms a small, uncompressed body on the current thread. `None` if the work needs another thread, because the body
+    /// is large or compressed, or a template exceeds its execution budget.
     pub(crate) fn run_quickly(&self) -> Option<Result<WorkedBody, BodyFault>> {
         let is_small = self.body.len() <= QUICK_SIZE_MAX && (self.body.is_empty() || !self.rules.head.is_packed());
         is_small

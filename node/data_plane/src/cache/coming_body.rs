@@ -14,7 +14,8 @@ pub(crate) enum BodyPiece {
     End,
 }
 
-/// A request that receives a body while it is being fetched. Dropping the reader before the end breaks its body off.
+/// A waiting request that receives a response body while it is being fetched for the cache. If the reader is dropped before the end, that
+/// request's response is aborted.
 pub(crate) trait BodyReader: Send {
     /// Passes a piece of the body to the reader. Returns whether the reader is still there.
     fn send(&self, piece: BodyPiece) -> bool;

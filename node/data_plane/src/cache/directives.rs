@@ -100,7 +100,8 @@ impl Directive<'_> {
         seconds(self.value.as_deref()?)
     }
 
-    /// Whether the directive is a valid member of a structured dictionary, with a number where one belongs. If not, the header is ignored.
+    /// Whether the cache directive is a valid member of a structured field dictionary, as `CDN-Cache-Control` requires, with an unquoted
+    /// number for `max-age` and `s-maxage`. If not, the header is ignored.
     fn is_structured(&self) -> bool {
         let is_key = self.name.first().is_some_and(u8::is_ascii_lowercase)
             && self.name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_-.*".contains(byte));
@@ -108,7 +109,7 @@ impl Directive<'_> {
     }
 }
 
-/// The entries of all lines of a header, with their names in lower case.
+/// Returns the directives in all lines of a header such as `Cache-Control`, with their names in lower case.
 pub(crate) fn directives<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = Directive<'a>> + use<'a> {
     headers.get_all(name).into_iter().flat_map(|line| {
         let mut rest = line.as_bytes();
@@ -158,12 +159,12 @@ fn seconds(text: &[u8]) -> Option<Duration> {
     (!text.is_empty() && text.iter().all(u8::is_ascii_digit)).then(|| Duration::from_secs(number()))
 }
 
-/// The first value of `Age`, if it is valid (section 5.1).
+/// Returns the first value of the `Age` header, if it is valid (RFC 9111, section 5.1).
 pub(crate) fn age(headers: &HeaderMap) -> Option<Duration> {
     seconds(headers.get(header::AGE)?.as_bytes().split(|byte| *byte == b',').next()?.trim_ascii())
 }
 
-/// A date in any of the three forms of HTTP, and in any letter case (section 4.2).
+/// Parses a date in any of HTTP's three formats, and in any letter case (RFC 9111, section 4.2).
 pub(crate) fn date(value: &HeaderValue) -> Option<SystemTime> {
     let text = value.to_str().ok()?.trim();
     httpdate::parse_http_date(text).ok().or_else(|| {

@@ -34,9 +34,10 @@ pub(crate) struct FetchKey {
 /// Why the upstream fetch for a cache miss has produced no response that the waiting requests can use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FetchFailure {
-    /// The response cannot be shared. Has the reason if the response was fetched here and is not stored at all.
+    /// The fetched response may not be shared with the waiting requests. Holds the reason if this node fetched the response itself and did
+    /// not cache it at all.
     Unstorable(Option<NotStored>),
-    /// The service has answered with an error, or not at all.
+    /// The service has answered the fetch for a cache miss with an error, or not at all.
     Error,
     TimedOut,
 }
@@ -154,7 +155,8 @@ impl Fetches {
 }
 
 impl FetchLead {
-    /// Offers a response to the waiting requests. A body that stalls is not offered again, so that no further request gets stuck with it.
+    /// Offers a response to the requests that wait for this fetch. The fetch repeats the offer with each chunk of the body, so a body that
+    /// stalls is not offered again and no further request gets stuck with it.
     pub(crate) fn offer(&mut self, offer: Offer) {
         self.is_spare = false;
         self.progress.send_modify(|progress| progress.offer = Some(offer));
@@ -181,7 +183,7 @@ impl Drop for FetchLead {
 }
 
 impl AwaitedFetch {
-    /// Waits for more of the body, or for the end.
+    /// Waits until the upstream fetch that this request has joined offers a response or ends, and returns its new state.
     pub(crate) async fn next(&mut self) -> FetchProgress {
         let is_over = self.0.changed().await.is_err();
         let progress = self.0.borrow_and_update().clone();

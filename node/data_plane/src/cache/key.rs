@@ -39,8 +39,9 @@ impl CacheSecret {
         Self { hash, cookies: hash, encryption: std::array::from_fn(|at| encryption.as_ref()[at]) }
     }
 
-    /// Returns this cache secret with the hash key for load balancer cookies derived from `stored`, for a node without a cluster. Its
-    /// cookies have to outlast a restart; its cache keys must not, because its cache purges do not.
+    /// Returns this cache secret with the hash key for load balancer cookies derived from the persistent secret `stored`, for a node
+    /// without a cluster. The cookies have to stay valid after a restart. Cache keys must not, because the node does not remember its
+    /// purges.
     pub fn with_cookies_from(&self, stored: &[u8]) -> Self {
         Self { cookies: Self::derive(stored).hash, ..*self }
     }

@@ -43,7 +43,7 @@ impl LentBytes {
 }
 
 impl KeptBytes {
-    /// The memory, in bytes, that tracking a body's use outside the cache takes for each body.
+    /// The memory overhead, in bytes, of each cached body for tracking whether responses still hold it after it has left the cache.
     pub(super) const OVERHEAD: usize = 112;
 }
 
@@ -61,7 +61,8 @@ impl Drop for Keeper {
     }
 }
 
-/// Subtracts a freed body from the bytes that are in use outside the cache. An `Owner` is dropped after its `Keeper`.
+/// When a body's bytes are freed, subtracts them from the count of bytes that responses still hold after eviction from the cache. They were
+/// added when the cache's handle, the `Keeper`, was dropped, which always happens first.
 impl Drop for Owner {
     fn drop(&mut self) {
         self.lent.0.fetch_sub(self.bytes.len(), Relaxed);

@@ -19,7 +19,8 @@ const HARD_BITS: u32 = 16;
 /// Bits of the bucket index in the table of soft purges (1 MiB), which only make responses stale. It is allocated when first needed.
 const SOFT_BITS: u32 = 13;
 
-/// How many bits of a slot in the purge table identify the tag within its bucket. The others hold the purge time, and last for eight years.
+/// How many bits of a slot in the table of purge times identify the cache tag within its bucket. The other bits hold the time of the purge,
+/// and have a range of eight years.
 const MARK_BITS: u32 = 16;
 const TIME_MAX: u64 = u64::MAX >> MARK_BITS;
 
@@ -27,8 +28,8 @@ const TIME_MAX: u64 = u64::MAX >> MARK_BITS;
 const USUAL_TAGS: i32 = 4;
 
 pub(super) struct PurgeTimes {
-    /// The node's start. Times are stored as microseconds since then, plus 1. Earlier purges are unknown, so everything counts as purged
-    /// then.
+    /// When the node started. Purge times are stored as microseconds since then, plus 1. Earlier purges are unknown, so all cache tags
+    /// count as purged at the start.
     start: Instant,
     hard: TimeTable,
     soft: TimeTable,

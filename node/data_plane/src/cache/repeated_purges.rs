@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The delay from a write to its first repeated purge. It doubles for each further purge.
+/// The delay from a write request that got no response to the first repeat of its cache purge. It doubles for each further repeat.
 pub(super) const FIRST_AFTER: Duration = Duration::from_millis(250);
 const LAST_AFTER: Duration = Duration::from_secs(64);
 

@@ -24,7 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The most shards of the store. The number does not depend on the machine, which would make simulations differ.
+/// The most shards of the response cache's store. The number does not depend on the machine, so that simulations run the same everywhere.
 const SHARDS_MAX: u64 = 4;
 
 /// The share of a response cache shard for items that were requested more than once. An item that does not fit into the rest evicts some of
@@ -37,7 +37,8 @@ const ITEM_OVERHEAD: usize = 320;
 /// The typical size of an item in bytes, used to estimate how many evicted keys quick_cache remembers.
 const USUAL_ITEM: usize = 4096;
 
-/// The largest body that fits into a socket's buffer at once, so that no slow reader holds it.
+/// The largest cached body, in bytes, that counts as small. It fits into a socket's send buffer at once, so a slow caller cannot keep it in
+/// memory after its eviction.
 const SMALL_BODY_MAX: usize = 16 << 10;
 
 /// How long the cache stays at a quarter of its size after the node was short of memory.
@@ -50,7 +51,7 @@ pub struct Store {
     sizing: Mutex<Sizing>,
     memory: AtomicUsize,
     body_max: AtomicUsize,
-    /// The bytes of fetches under way, which may take an eighth of the memory.
+    /// The bytes reserved for response bodies that are still being fetched. They may take an eighth of the cache's memory.
     reserved: Arc<AtomicUsize>,
     /// The bytes of evicted bodies that are still being sent to slow callers. They take up to half of the memory for cache entries; beyond
     /// that, only small bodies are stored.
@@ -62,7 +63,7 @@ pub enum Item {
     Response(Arc<StoredResponse>),
     /// The names in the `Vary` header of a URL's responses. These are stored under keys that include those request headers.
     Varies(Arc<[HeaderName]>),
-    /// A compressed form of a stored body, and the tag of its route.
+    /// A compressed form of a cached response body, and the cache tag of its route.
     Compressed(KeptBytes, Tag),
 }
 
@@ -72,7 +73,7 @@ struct Sizing {
     shrunk_until: Option<Instant>,
 }
 
-/// Memory for a body that is being fetched, until it is dropped.
+/// A share of the cache's memory, reserved for a response body that is being fetched. Dropping it releases the share.
 pub(crate) struct Reservation {
     reserved: Arc<AtomicUsize>,
     bytes: usize,
@@ -116,8 +117,8 @@ impl Store {
         self.fit_items();
     }
 
-    /// Returns the bytes available for items. The rest of the cache's memory is for fetches, and for what the allocator keeps of evicted
-    /// bodies: a share, and some pages for each worker.
+    /// Returns the bytes available for cache entries. The rest of the cache's memory is for bodies that are being fetched, and for memory
+    /// that the allocator retains after evictions: a proportional share, and some pages for each worker.
     fn room_for_items(&self) -> usize {
         let memory = self.memory();
         memory / 4 * 3 - (memory / 4).min(16 << 20)
@@ -133,7 +134,8 @@ impl Store {
         }
     }
 
-    /// Whether a body of this length may be stored. Only small ones may while slow readers hold too many bytes of evicted bodies.
+    /// Whether a body of this length may be cached now. Only small bodies may while too many bytes of evicted bodies are still being sent
+    /// to slow callers.
     pub(crate) fn may_keep(&self, length: usize) -> bool {
         length <= SMALL_BODY_MAX || self.lent.count() <= self.room_for_items() / 2
     }
@@ -216,7 +218,8 @@ impl Store {
 }
 
 impl Reservation {
-    /// Grows the reservation to `bytes`. Returns `false` if there is no room.
+    /// Grows the memory reserved for a body that is being fetched to `bytes`. Returns `false` if all fetches together would exceed their
+    /// limit.
     pub(crate) fn grow_to(&mut self, bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.bytes);
         let has_room = self.reserved.fetch_update(Relaxed, Relaxed, |all| Some(all + more).filter(|all| *all <= self.max)).is_ok();

@@ -12,12 +12,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Room for the headers that each response gets on its way to the caller.
+/// The spare capacity in the header map of a response from the cache, for the headers that are added before it is sent to the caller.
 const ADDED_MAX: usize = 6;
 
 /// A response in the cache. Its content never changes: a validation makes a new one with the same body.
 pub struct StoredResponse {
-    /// The key of the URL, and that of this variant. They are equal if `vary` is empty.
+    /// The cache key of the URL. `variant` is the key of this response among the URL's `Vary` variants. The two are equal if `vary` is
+    /// empty.
     pub(crate) key: CacheKey,
     pub(crate) variant: CacheKey,
     pub(crate) vary: Arc<[HeaderName]>,
@@ -31,13 +32,13 @@ pub struct StoredResponse {
     /// When the head of the response arrived.
     pub(crate) received: Instant,
     pub(crate) freshness: Freshness,
-    /// For how many microseconds after `began` the response is known not to have been purged.
+    /// For how many microseconds after the beginning of its fetch (`began`) the cached response is known not to have been purged.
     pub(crate) unpurged_for: AtomicU64,
 }
 
 /// The headers of a stored response, copied into one block. Received headers would keep their connection's buffer alive.
 pub(crate) struct StoredHead {
-    /// Names and values in turn, each followed by a line feed.
+    /// The names and values of the headers, alternating, each followed by a line feed.
     pub(super) block: Bytes,
     fields: Box<[(HeaderName, HeaderValue)]>,
 }

@@ -8,7 +8,8 @@ use config::{CachePolicy, CacheSharing};
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use std::time::{Duration, SystemTime};
 
-/// A response with nothing but `Last-Modified` is fresh for a tenth of the time since then (section 4.2.2), and at most this long.
+/// The longest heuristic freshness lifetime. A response that has `Last-Modified` but no explicit lifetime is fresh for a tenth of the time
+/// since then (RFC 9111, section 4.2.2), up to this limit.
 const HEURISTIC_MAX: Duration = Duration::from_secs(60);
 
 /// Statuses that may be stored without a lifetime of their own (RFC 9110, section 15.1).
@@ -26,7 +27,7 @@ pub(crate) struct Freshness {
     pub(crate) stale_if_error: Duration,
     /// Whether the response must not be served stale, even to a caller that accepts that.
     pub(crate) must_revalidate: bool,
-    /// Whether the response may also answer requests with credentials.
+    /// Whether the cached response may also be served to requests that have credentials.
     pub(crate) is_public: bool,
 }
 

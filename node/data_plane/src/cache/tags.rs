@@ -18,7 +18,8 @@ const TAG_HEADERS: [HeaderName; 3] =
     [HeaderName::from_static("cache-groups"), HeaderName::from_static("surrogate-key"), HeaderName::from_static("cache-tag")];
 const INVALIDATION: HeaderName = HeaderName::from_static("cache-group-invalidation");
 
-/// A hash by which responses are purged. Its lowest bit is 0, as in a [`Purge`].
+/// A cache tag: the hash of a name, URL or route by which cached responses are purged. Its lowest bit is always 0, as it is when the tag is
+/// part of a [`Purge`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Tag(pub(crate) u64);
 

@@ -98,7 +98,8 @@ impl SharedItem {
         message.encode_to_vec().into()
     }
 
-    /// Decodes an item from the cache tier. `began` must not be later than the beginning of the item's fetch.
+    /// Decodes a response, or a URL's `Vary` header names, from the region's shared cache. `began` must not be later than the beginning of
+    /// the item's fetch from the endpoint.
     pub(crate) fn decode(bytes: Bytes, began: Instant, cache: &ResponseCache) -> Option<Self> {
         let message = SharedResponse::decode(bytes).ok()?;
         if message.vary.len() > vary::NAMES_MAX || message.tags.len() > TAGS_MAX {

@@ -101,7 +101,8 @@ impl AcceptedConnection {
         count_end(ended, &caller, h2);
     }
 
-    /// Does everything before the first request. Returns `None` if the caller closed the connection without sending a request.
+    /// Sets up an accepted connection: reads any PROXY header, does any TLS handshake, and detects the HTTP version. Returns `None` if the
+    /// caller closed the connection without sending a request.
     async fn prepare(mut self, mut stream: BoxStream) -> Result<Option<(GuardedStream, Arc<ConnectionContext>, bool)>, ConnectionRefusal> {
         let settings = self.settings.clone();
         let mut address = self.peer;

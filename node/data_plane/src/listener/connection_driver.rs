@@ -27,7 +27,7 @@ const WAIT_UNDER_PRESSURE: Duration = Duration::from_secs(2);
 /// How long one response of HTTP/2 may wait for its caller while the node is out of memory.
 const WAIT_WITHOUT_MEMORY: Duration = Duration::from_millis(400);
 
-/// A connection of either HTTP version, as the driver uses it.
+/// A caller's HTTP/1 or HTTP/2 connection, as seen by the loop that polls it and applies its timeouts.
 pub(super) trait DrivenConnection: Unpin {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ConnectionEnd>>;
 
@@ -40,7 +40,8 @@ pub(super) trait DrivenConnection: Unpin {
     /// Whether a shutdown can be announced without closing an idle connection.
     const ANNOUNCES_SHUTDOWN: bool;
 
-    /// Whether requests have tasks of their own. Then a head that is complete looks incomplete until its task has run.
+    /// Whether each request runs in its own task, as in HTTP/2. A request head that has fully arrived then still counts as incomplete until
+    /// its task has run.
     const IS_MULTIPLEXED: bool;
 }
 
@@ -196,8 +197,8 @@ pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &Conne
     .await
 }
 
-/// Like [`has_fired`], for a timer that is always polled by the same task. `awaited` holds the deadline for which that task's waker is
-/// already registered, so that the timer need not be polled again until it elapses or is reset.
+/// Returns whether the timer has elapsed, as [`has_fired`] does, for a timer that is always polled by the same task. `awaited` holds the
+/// deadline for which that task's waker is already registered, so that the timer need not be polled again until it elapses or is reset.
 fn is_due(mut timer: Pin<&mut Sleep>, awaited: &mut Option<Instant>, cx: &mut Context<'_>) -> bool {
     if *awaited == Some(timer.deadline()) && !timer.is_elapsed() {
         return false;

@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The length of the preface that a caller sends before its first frame.
+/// The length of the HTTP/2 connection preface, which a caller sends before its first frame.
 const PREFACE: u32 = 24;
 
 /// The period in which control frames are counted.
@@ -27,14 +27,15 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// The number of control frames that each DATA frame of ours permits. Some callers send WINDOW_UPDATE for every 4 KiB, for the stream and
 /// for the connection: eight frames for one DATA frame of 16 KiB.
 const PERMITTED_PER_DATA: u32 = 10;
-/// The maximum number of permitted control frames: as many as large windows can have in flight.
+/// The cap on the allowance of HTTP/2 control frames that a caller earns by receiving DATA frames, and that do not count as a flood. It is
+/// as many as large flow-control windows can have in flight.
 const PERMITTED_MAX: u32 = 10_000;
 /// The maximum number of reset streams in the life of a connection.
 const RESETS_MAX: u32 = 5_000;
 /// The maximum number of reset streams if more than half of a connection's streams are reset.
 const RESETS_MAX_OF_MOST: u32 = 500;
 
-/// Whether a connection may go on.
+/// Whether an HTTP/2 connection may continue, or has to be closed because its caller floods it with frames.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FrameVerdict {
     Pass,
@@ -53,7 +54,8 @@ pub enum FloodKind {
 pub struct InboundFrames {
     frames: FrameReader,
     control_frames_max: u32,
-    /// The number of control frames since `since`, or since a stream was last completed.
+    /// The number of HTTP/2 control frames that count towards the flood limit. It is reset at the start of each period (`since`), and
+    /// whenever a stream is completed.
     control_frames: u32,
     since: Option<Instant>,
     /// The number of WINDOW_UPDATE and PING frames that are still permitted because of data that we sent.
@@ -61,7 +63,8 @@ pub struct InboundFrames {
     opened: u32,
     resets: u32,
     last_stream: u32,
-    /// The stream of trailers whose first field has not been read yet.
+    /// The id of the HTTP/2 stream whose trailers are arriving, and the detector that checks whether their first field is a pseudo-header.
+    /// `None` once that field has been read.
     trailers: Option<(u32, PseudoHeaderDetector)>,
 }
 
@@ -81,8 +84,8 @@ impl InboundFrames {
         }
     }
 
-    /// Processes bytes that were read, and records which streams they open and end. Calls `now` at most once, and only for a control frame
-    /// that counts.
+    /// Processes bytes read from an HTTP/2 caller, records which streams they open and end, and detects floods. Calls `now` at most once,
+    /// and only for a control frame that counts towards the flood limit.
     pub fn feed(&mut self, bytes: &[u8], streams: &mut OpenStreams, now: impl FnOnce() -> Instant) -> FrameVerdict {
         let now = LazyCell::new(now);
         let mut rest = bytes;
@@ -105,7 +108,7 @@ impl InboundFrames {
         FrameVerdict::Pass
     }
 
-    /// Resets the count of control frames, because a stream was completed.
+    /// Resets the count of HTTP/2 control frames that detects floods, because a stream was completed.
     pub fn stream_completed(&mut self) {
         self.control_frames = 0;
     }
@@ -205,7 +208,8 @@ impl OutboundFrames {
         data
     }
 
-    /// Whether any frame may follow the bytes written so far.
+    /// Whether the bytes written so far end between two HTTP/2 frames and outside a header block, so that a frame of any type may be sent
+    /// next.
     pub fn at_boundary(&self) -> bool {
         self.frames.at_boundary() && !self.in_block
     }
@@ -246,7 +250,7 @@ impl PseudoHeaderDetector {
     /// Processes the next byte of an HTTP/2 header block. Returns whether the block begins with a pseudo-header field, or `None` until that
     /// is known.
     fn take(&mut self, byte: u8) -> Option<bool> {
-        /// The static table begins with the pseudo-header fields; this is the last one.
+        /// The index of the last pseudo-header field in HPACK's static table, which begins with those fields.
         const PSEUDO_LAST: u8 = 14;
         if self.before > 0 {
             self.before -= 1;

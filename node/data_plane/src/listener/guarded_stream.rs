@@ -41,14 +41,16 @@ pub(super) struct GuardedStream {
     timer: Arc<ConnectionTimer>,
     http1: Http1Guard,
     frames: Option<Box<FrameGuard>>,
-    /// Set once our sending side is closed while the caller may still be sending.
+    /// The state of a lingering close, which reads and discards the caller's remaining bytes. Set once our sending side is closed while the
+    /// caller may still be sending.
     linger: Option<Linger>,
     memory: Option<MemoryGuard>,
 }
 
 struct MemoryGuard {
     pressure: Arc<NodePressure>,
-    /// The bytes read since the last memory check. `completed` is the number of completed requests at that check.
+    /// The bytes read from the caller since the last check whether the node is out of memory. `completed` is the connection's number of
+    /// completed requests at that check.
     read: usize,
     completed: u64,
 }
@@ -61,7 +63,8 @@ struct Linger {
 struct FrameGuard {
     inbound: InboundFrames,
     outbound: OutboundFrames,
-    /// The number of completed requests at the last check.
+    /// The connection's number of completed requests when its frames were last checked. When that number changes, the count of control
+    /// frames for flood detection is reset.
     completed: u64,
 }
 
@@ -124,7 +127,7 @@ impl GuardedStream {
         Ok(())
     }
 
-    /// Gives the codec the next `count` bytes that were read ahead.
+    /// Moves the next `count` bytes that were already read from the socket into `buf`, the HTTP codec's read buffer.
     fn read_ahead(&mut self, buf: &mut ReadBuf<'_>, count: usize) {
         buf.put_slice(&self.ahead[self.ahead_read..][..count]);
         self.ahead_read += count;
@@ -134,7 +137,7 @@ impl GuardedStream {
         }
     }
 
-    /// The number of bytes read ahead that fit into this buffer.
+    /// Returns how many of the bytes that were already read from the socket, but not yet by the HTTP codec, fit into `buf`.
     fn ahead_len(&self, buf: &ReadBuf<'_>) -> usize {
         buf.remaining().min(self.ahead.len() - self.ahead_read)
     }

@@ -52,7 +52,7 @@ pub(super) async fn serve(mut io: GuardedStream, caller: Arc<ConnectionContext>)
     }
 }
 
-/// The outcome of a hyper connection.
+/// How one of hyper's HTTP/1 connection objects has ended. The caller's connection may outlive it.
 enum CodecEnd {
     /// The caller's connection has ended together with hyper's connection object, or has become a tunnel.
     Closed(Result<(), ConnectionEnd>),
@@ -156,7 +156,7 @@ struct DownstreamH1<C> {
     connection: C,
     /// Whether hyper's connection object ends only to free its memory.
     is_suspended: bool,
-    /// The response to a head that could not be parsed.
+    /// The error response for a request head that hyper could not parse.
     rejection: Option<Rejection>,
 }
 

@@ -34,10 +34,11 @@ const STREAM_WINDOW: u32 = 64 * 1024;
 /// The initial flow-control window of an HTTP/2 connection, in bytes.
 const CONNECTION_WINDOW: u32 = 1024 * 1024;
 
-/// Bytes that the codec may spend on bookkeeping for small frames before they are joined: enough for a full window in frames of 16 bytes.
+/// The bytes that the HTTP/2 codec may spend on bookkeeping for small DATA frames before they are joined: enough for a full flow-control
+/// window in frames of 16 bytes.
 const FRAMES_BUDGET: usize = 16 * 1024 * 1024;
 
-/// The number of streams that can use a full window at once after the connection's window has grown.
+/// When HTTP/2 flow-control windows grow for an upload, the connection's window is made large enough for this many full stream windows.
 const UPLOADS: u32 = 2;
 
 /// How long a caller may go on sending a body after its response, before the stream is reset. Some clients take a reset that arrives with
@@ -46,7 +47,7 @@ const LINGER: Duration = Duration::from_secs(1);
 /// How many bytes of a body a caller may still send after its response, before the stream is reset.
 const LINGER_MAX: usize = 4 * 1024 * 1024;
 
-/// The log entry for a request that the codec refuses.
+/// The log entry for a request that the HTTP/2 codec refuses: its head is malformed, or too many streams are open.
 const REFUSED: UnreadableCause = UnreadableCause {
     status: None,
     code: "E4000",
@@ -178,7 +179,7 @@ fn start_request(
     tokio::spawn(request::boxed(|| async move { answer(&caller, &mut parts, body, interims, &mut respond, rest).await }));
 }
 
-/// Answers one stream. An error resets it and does not affect the others.
+/// Serves the request of one HTTP/2 stream. An error resets that stream and does not affect the others.
 async fn answer(
     caller: &Arc<ConnectionContext>,
     parts: &mut Parts,

@@ -11,7 +11,7 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-/// The addresses of the connection that the balancer accepted.
+/// The source and destination addresses in a PROXY header: those of the connection that the load balancer accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProxyAddresses {
     pub source: SocketAddr,
@@ -24,7 +24,7 @@ pub enum ProxyHeaderProgress {
     Done {
         /// The addresses in the header. `None` if it has none, or if the connection is the balancer's own, as for its health checks.
         header: Option<ProxyAddresses>,
-        /// The number of bytes of the last piece that belong to the header.
+        /// How many of the bytes that were last passed to the decoder belong to the PROXY header. The rest are the connection's data.
         consumed: usize,
     },
     /// The PROXY header is invalid. The connection cannot be used, because the end of the header is unknown.
@@ -35,17 +35,17 @@ pub enum ProxyHeaderProgress {
 pub enum ProxyError {
     /// The bytes are not a PROXY header of either version.
     Missing,
-    /// The line of version 1 is longer than 107 bytes.
+    /// The text line of a version 1 PROXY header is longer than 107 bytes.
     LineLength,
-    /// The line of version 1 is malformed.
+    /// The text line of a version 1 PROXY header is malformed.
     Line,
-    /// The version is unknown, or the command is neither LOCAL nor PROXY.
+    /// The PROXY header's version is unknown, or its command is neither LOCAL nor PROXY.
     Version,
-    /// The address family or transport is unknown, or the transport is datagrams.
+    /// The PROXY header's address family or transport is unknown, or its transport is datagrams.
     Family,
-    /// The header is shorter than the addresses that it announces.
+    /// The length of a version 2 PROXY header is too short for the addresses of its address family.
     Short,
-    /// The extensions are longer than `EXTENSIONS_MAX`.
+    /// The extensions (TLVs) of a version 2 PROXY header are longer than `EXTENSIONS_MAX`.
     Length,
 }
 
@@ -70,13 +70,13 @@ const LINE_BEGIN: &[u8] = b"PROXY ";
 const LINE_MAX: usize = 107;
 
 const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// The length of the fixed part of version 2: signature, version and command, family and transport, length.
+/// The length of the fixed part of a version 2 PROXY header: signature, version and command, family and transport, and length.
 const FIXED: usize = 16;
-/// The length of two UNIX paths, which are skipped.
+/// The length of the two UNIX socket paths in a version 2 PROXY header, which are skipped.
 const PATHS: usize = 216;
 const EXTENSIONS_MAX: usize = 4 * 1024;
 
-/// Decodes one header. It cannot be used again after it has returned anything but [`ProxyHeaderProgress::NeedMore`].
+/// Decodes one PROXY protocol header. It cannot be used again after it has returned anything but [`ProxyHeaderProgress::NeedMore`].
 #[derive(Debug)]
 pub struct ProxyHeaderDecoder {
     /// The bytes of the PROXY header received so far: the line of version 1, or version 2 up to the end of its addresses.
@@ -85,7 +85,7 @@ pub struct ProxyHeaderDecoder {
     found: Option<ParsedProxyHeader>,
 }
 
-/// A parsed header, and the number of bytes that are still to be skipped.
+/// The addresses from a PROXY header, and the number of the header's remaining bytes, which are skipped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct ParsedProxyHeader {
     header: Option<ProxyAddresses>,

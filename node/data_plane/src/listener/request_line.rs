@@ -4,7 +4,8 @@
 
 use crate::{protocol::message_splitter::MalformedMessage, request::connection_timer::ConnectionTimer};
 
-/// For each byte, whether the scan of a request line stops there: at the end of the line, and at bytes that cannot stay as they are.
+/// For each byte, whether the fast scan of a request line stops there: at the line feed, at bytes that have to be percent-encoded in the
+/// request target, and at `#`, which is refused there.
 static ENDS_SEARCH: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;
@@ -57,14 +58,14 @@ fn needs_change(bytes: &[u8]) -> bool {
 #[derive(Debug, Default)]
 struct PartialRequestLine {
     at: RequestLinePart,
-    /// The target as it was received.
+    /// The request target as it was received, before any percent-encoding.
     target: Vec<u8>,
     changed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum RequestLinePart {
-    /// The method, or the empty lines that may precede it.
+    /// The parser is in the method of the request line, or in the empty lines that may precede it.
     #[default]
     Method,
     Target,
@@ -73,7 +74,8 @@ enum RequestLinePart {
 }
 
 impl PartialRequestLine {
-    /// Returns the bytes with the target escaped, or `None` if they need no change.
+    /// Processes the next bytes of a request line. Returns them with the target's disallowed bytes percent-encoded, or `None` if they need
+    /// no change.
     fn read(&mut self, bytes: &[u8]) -> Result<Option<Vec<u8>>, MalformedMessage> {
         let mut escaped: Option<Vec<u8>> = None;
         let mut begun = self.at != RequestLinePart::Method;

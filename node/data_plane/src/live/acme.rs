@@ -73,7 +73,7 @@ pub struct AcmeState {
     store_error: Option<String>,
 }
 
-/// When the CA wants a certificate renewed.
+/// The ACME CA's cached advice on when to renew a certificate (RFC 9773).
 struct CertificateAdvice {
     id: (String, String),
     renewal: Option<u64>,
@@ -163,7 +163,7 @@ impl Acme {
         self.snapshot.load().gateway.acme.clone()
     }
 
-    /// Returns the certificate in use for a name and its sealed key, if it is from the configured CA.
+    /// Returns the ACME certificate in use for a host name and its encrypted private key, if the certificate is from the configured CA.
     fn shown_from(&self, config: &AcmeConfig, name: &str) -> Option<(SealedKey, Arc<IssuedCertificate>)> {
         let state = self.state();
         let (stored, issued) = state.loaded.get(name).filter(|(stored, _)| stored.directory == config.directory)?;
@@ -174,7 +174,8 @@ impl Acme {
         self.records.acme_group(name_id(&config.directory, name)).unwrap_or_default()
     }
 
-    /// Returns when a name's certificate is due for renewal. `None` if there is none that could be read again after a restart.
+    /// Returns when a host name's ACME certificate is due for renewal. `None` if there is none from the configured CA whose stored private
+    /// key this node could decrypt after a restart.
     fn renewal_time(&self, config: &AcmeConfig, name: &str) -> Option<u64> {
         let (_, issued) = self.shown_from(config, name).filter(|(key, _)| self.records.unseal(key).is_some())?;
         let advised = self.state().advice.get(name).and_then(|advice| advice.renewal);

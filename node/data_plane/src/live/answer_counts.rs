@@ -6,8 +6,8 @@ use crate::{
 };
 use config::RoutingTable;
 
-/// Returns the response counts of each route. It visits every series of responses, so it is not for a thread that serves. A route that was
-/// removed and has returned counts from zero.
+/// Returns the response counts of each route. It visits every metric series of responses, so it should not run on a thread that serves
+/// requests. A route that was removed and added again counts from zero.
 pub fn answer_counts(snapshot: &Snapshot, telemetry: &Telemetry) -> AnswerCounts {
     let mut counts = AnswerCounts::new();
     // The published series of requests without a route have the health probes, too.

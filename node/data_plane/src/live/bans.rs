@@ -46,7 +46,7 @@ pub struct Bans {
 pub struct BanSettings {
     pub rules: Vec<Arc<BanRule>>,
     trusted_proxies: Vec<IpNet>,
-    /// The bans that a draft configuration has caused. Set while the revision has a draft on trial.
+    /// The bans caused by a draft configuration that this node is trying out. `None` if no draft is being tried out.
     pub trial: ArcSwapOption<TrialBans>,
 }
 
@@ -54,7 +54,7 @@ pub struct BanSettings {
 #[derive(Clone, Copy)]
 pub struct BanCaller<'a> {
     pub(crate) address: IpAddr,
-    /// Whether bans of the caller's address apply.
+    /// Whether bans of the caller's IP address apply to this request. If not, only bans of its client are looked up.
     pub(crate) is_address_judged: bool,
     pub(crate) client: Option<&'a Arc<str>>,
     /// The id of the request's route.

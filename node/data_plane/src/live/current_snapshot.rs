@@ -34,8 +34,8 @@ pub(crate) enum RequestSnapshot {
 }
 
 impl RequestSnapshot {
-    /// Releases the request's configuration snapshot, except the settings for logs, traces and bans. For a request whose further steps need
-    /// only its route: its response may stream for days, and would keep all routes of that configuration in memory.
+    /// Releases the request's configuration snapshot, except the settings for logs, traces and bans. To be called once the request needs
+    /// only its own route: its response may stream for days, and would otherwise keep all routes of that configuration in memory.
     pub(crate) fn keep_only_for_report(&mut self) {
         if let Self::Whole(snapshot) = self {
             *self = Self::ForReport(snapshot.reporting.clone());

@@ -17,7 +17,8 @@ const WAITING_MAX: usize = 200;
 pub struct EndpointWatch {
     /// The services that the configuration on trial changes, or whose routes it changes.
     services: BTreeSet<ServiceName>,
-    /// The endpoints that got requests before the configuration's trial, also in earlier revisions. The key is the pointer to their state.
+    /// The endpoints that got requests before the node began to try out the draft configuration, also under earlier revisions. The key is
+    /// the memory address of the endpoint's state.
     known: HashMap<usize, KnownEndpoint>,
     /// For each of `services`, the histogram of its response times before the draft configuration was tried out. See
     /// [`WaitingEndpoint::usual`].
@@ -28,8 +29,8 @@ struct KnownEndpoint {
     service: ServiceName,
     state: Arc<EndpointState>,
     before: Progress,
-    /// Whether routes led to the endpoint before the draft configuration. If not, its earlier requests are those of a revision that is
-    /// gone.
+    /// Whether routes led to the endpoint right before the draft configuration was tried out. If not, its earlier requests came from an
+    /// older configuration revision.
     was_used: bool,
     /// Requests that were in flight before the draft configuration was served.
     earlier_requests: u64,
@@ -89,7 +90,8 @@ impl EndpointWatch {
         Self { services, known: known.collect(), durations }
     }
 
-    /// Counts the requests sent since `begin` as earlier ones. To be called right after the draft configuration is served.
+    /// Counts the requests sent to endpoints since the call of `begin` as belonging to the previous configuration. To be called right after
+    /// the node has switched to the draft configuration.
     pub fn switched(&mut self) {
         for it in self.known.values_mut() {
             it.earlier_requests += it.state.picks().saturating_sub(it.before.counts.picks);
@@ -157,7 +159,8 @@ fn late_failures(before: RequestCounts, now: RequestCounts) -> u64 {
     late(now).saturating_sub(late(before))
 }
 
-/// Requests that have ended without a success, also by a deadline for which the endpoint is not blamed.
+/// Counts the endpoint's requests that have ended without success between two readings of its counters, including those ended by a deadline
+/// that does not count as the endpoint's failure.
 fn unsuccessful(before: Progress, now: Progress) -> u64 {
     let ended = (before.in_flight + now.counts.picks).saturating_sub(before.counts.picks + now.in_flight);
     ended.saturating_sub(now.counts.successes.saturating_sub(before.counts.successes))

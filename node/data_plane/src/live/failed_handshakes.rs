@@ -30,7 +30,7 @@ pub struct FailedHandshakes {
 }
 
 impl FailedHandshakes {
-    /// Stores a failed handshake. If the list is full, the oldest is dropped.
+    /// Stores a failed TLS handshake in the listener's list of recent ones. If the list is full, the oldest is dropped.
     pub(crate) fn keep(&mut self, failure: FailedHandshake) {
         if self.recent.len() == FAILURES_MAX {
             self.recent.pop_front();

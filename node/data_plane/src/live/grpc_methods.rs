@@ -71,7 +71,8 @@ impl GrpcMethods {
         if let Self::Reflected(methods) = self { Some(methods) } else { None }
     }
 
-    /// The method that a request calls, or why it calls none. `None` if it is gRPC already.
+    /// Describes for operators which gRPC method an HTTP request is transcoded to, or why there is none. `None` if the request is gRPC
+    /// already, or the service has no source of method definitions.
     pub fn explain_call(&self, method: &Method, headers: &HeaderMap, path: &PathAndQuery) -> Option<String> {
         if transcoding::is_grpc_content(headers) || matches!(self, Self::Unknown) {
             return None;
@@ -95,8 +96,9 @@ impl GrpcMethods {
     }
 }
 
-/// Loads the gRPC definitions of a service that a document defines. An import may name any path, and the compiler's errors quote what it
-/// reads. So a file of the node that the document may not name is taken to be missing, and the import is looked for in the next directory.
+/// Loads the gRPC definitions of a service that a configuration document defines. An import in a `.proto` file may name any path, and the
+/// compiler's errors quote what it reads. So a file on the node that the document may not access is treated as missing, and the import is
+/// looked for in the next directory.
 fn load_for_document(
     settings: &GrpcTranscoding,
     document: &str,

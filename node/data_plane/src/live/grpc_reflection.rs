@@ -94,7 +94,7 @@ impl ReflectedMethods {
         self.transcoder.load_full()
     }
 
-    /// Wakes the task that asks the service for its definitions.
+    /// Wakes the task that fetches the service's method definitions by gRPC reflection.
     pub(crate) fn ask_again(&self) {
         self.wanted.notify_one();
     }

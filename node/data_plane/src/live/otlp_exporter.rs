@@ -159,7 +159,7 @@ impl OtlpExporter {
         }
     }
 
-    /// Writes a line of the log and adds an event.
+    /// Writes a log line and adds a node event about the export of telemetry to this OTLP collector.
     fn tell(&self, collector: &Collector, what: &'static str, text: String) {
         let about = format!("{} to {}", self.queue.signal.items(), collector.config.endpoint);
         self.events.log("otlp", Event::new(EventKind::Node, what, about, text, self.outbound.world.wall_time()));

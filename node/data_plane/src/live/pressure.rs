@@ -115,8 +115,9 @@ impl NodePressure {
         self.refused_requests.fetch_add(1, Relaxed);
     }
 
-    /// Gives a new connection one of the spare slots; the result resolves when it has lost the slot. The oldest connection makes room,
-    /// because otherwise callers that send nothing would keep health checks out.
+    /// Gives a new connection one of the slots that an overloaded node keeps for health checks; the result resolves when it has lost the
+    /// slot. If all are taken, the oldest connection loses its slot, because otherwise callers that send nothing would keep health checks
+    /// out.
     pub(crate) fn take_spare_place(&self) -> oneshot::Receiver<()> {
         let (place, lost) = oneshot::channel();
         let mut places = lock(&self.spare_connections);

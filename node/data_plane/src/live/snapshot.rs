@@ -84,14 +84,14 @@ pub struct Snapshot {
     pub reporting: Arc<ReportSettings>,
     /// Whether a route matches by a header that shoal adds, which then has to be there before the route is known.
     pub(crate) routes_by_added_header: bool,
-    /// Whether a route has `cache` or `purge`.
+    /// Whether any route of the configuration has `cache` or `purge`.
     pub uses_cache: bool,
     /// A digest of the hosts and paths of the routes with `cache`, or 0 if there is none.
     pub(crate) cached_routes: u64,
-    /// Whether a route checks or changes bodies.
+    /// Whether any route of the configuration validates or transforms bodies.
     pub uses_bodies: bool,
     pub(crate) uses_mcp: bool,
-    /// Whether a route has a limit.
+    /// Whether any route of the configuration has a limit, such as a rate limit.
     uses_limits: bool,
 }
 
@@ -333,7 +333,7 @@ impl Snapshot {
         self.gateway.node.trusted_proxies.iter().any(|network| network.contains(&address.to_canonical()))
     }
 
-    /// The providers that callers of routes may use.
+    /// Returns the authentication providers that routes may use, that is, all except those only for operators of the admin API.
     pub fn route_providers(&self) -> &[Arc<LiveProvider>] {
         route_providers(&self.providers)
     }
@@ -346,12 +346,13 @@ impl Snapshot {
         &self.routes[self.gateway.routes.position(route)]
     }
 
-    /// All routes, and those of their versions and operations.
+    /// Returns all prepared routes, including the routes for their API versions and API operations.
     pub(crate) fn all_routes(&self) -> impl Iterator<Item = &Arc<LiveRoute>> {
         self.routes.iter().flat_map(LiveRoute::with_inner)
     }
 
-    /// Returns all routes, versions and operations, except routes that have versions, which answer in their place.
+    /// Returns all prepared routes, including those for API versions and operations. A route that has API versions is left out, because
+    /// their routes serve its requests.
     pub fn served_routes(&self) -> impl Iterator<Item = &Arc<LiveRoute>> {
         self.all_routes().filter(|live| live.versions.is_empty())
     }
@@ -389,7 +390,7 @@ pub fn differing<'a, T>(old: &'a [Arc<T>], new: &'a [Arc<T>]) -> (Vec<&'a Arc<T>
     (only(old, new), only(new, old))
 }
 
-/// Returns the providers without those that are only for operators, which come last.
+/// Returns the authentication providers without those that are only for operators of the admin API, which come last in `all`.
 fn route_providers(all: &[Arc<LiveProvider>]) -> &[Arc<LiveProvider>] {
     &all[..all.partition_point(|live| !live.provider.is_only_for_operators())]
 }

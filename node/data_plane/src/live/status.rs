@@ -62,7 +62,7 @@ impl NodeStatus {
         self.obstacles().next().is_none()
     }
 
-    /// Why the node is not ready, one phrase each.
+    /// Returns the reasons why the node is not ready, as one short phrase each.
     pub fn obstacles(&self) -> impl Iterator<Item = &'static str> {
         let awaits_configuration = self.awaits_configuration();
         let is_behind = self.is_behind.load(SeqCst) && !awaits_configuration;

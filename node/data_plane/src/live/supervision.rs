@@ -91,7 +91,7 @@ struct ServiceActors {
     pools: BTreeMap<String, Arc<PoolSlot>>,
     use_watch: UseWatch,
     is_configured: bool,
-    /// The prepared service for which these actors were set up. A revision that takes it over changes nothing for them.
+    /// The prepared service for which these actors were set up. If a new configuration revision reuses it, the actors need no update.
     applied: Weak<LiveService>,
 }
 
@@ -221,7 +221,7 @@ impl Supervision {
         failed
     }
 
-    /// Adds the actors that a service does not have yet, and tells its own actor of the new configuration.
+    /// Adds the actors that a service does not have yet, and sends the new configuration to the actor of the service itself.
     fn update_service(
         self: &Arc<Self>,
         services: &mut BTreeMap<ServiceName, ServiceActors>,
@@ -353,7 +353,7 @@ impl Supervision {
         Ok(drained)
     }
 
-    /// Ranks the endpoints of these services again, because the health of a region has changed.
+    /// Recomputes the order in which load balancing prefers the endpoints of these services, because the health of a region has changed.
     pub(crate) fn reorder(self: &Arc<Self>, names: &BTreeSet<Arc<str>>) -> Vec<UnsupervisedActor> {
         let now = self.environment.world.now();
         let mut failed = Vec::new();
@@ -388,7 +388,8 @@ impl Supervision {
         self.update_pools(entry, &live.endpoints.load().upstreams, within, now, failed);
     }
 
-    /// Activates a service's endpoints and applies its pool policy, whether or not the service has actors.
+    /// Switches a service to its current endpoints and applies its settings to their connection pools, whether or not the service has
+    /// actors.
     fn activate(&self, live: &LiveService) {
         live.activate(&self.environment.world);
         let endpoints = live.endpoints.load();
@@ -439,7 +440,8 @@ impl Supervision {
         }
     }
 
-    /// Removes the actor of a pool whose last connection has ended, unless its endpoint is back by now.
+    /// Removes the actor of a removed endpoint's connection pool once its last connection has ended, unless the endpoint has been added
+    /// again.
     fn pool_closed(&self, id: &ActorPath) {
         let mut services = self.lock_services();
         for entry in services.values_mut().filter(|entry| entry.branch.id().covers(id)) {

@@ -68,9 +68,9 @@ pub enum AuthorityError {
     /// The named certificate or key cannot be parsed.
     Unreadable(&'static str),
     KeyMismatch,
-    /// The CA itself is no longer valid.
+    /// The certificate of the CA itself has expired.
     Expired,
-    /// The CA is not valid yet, so the clock is behind.
+    /// The certificate of the CA is not valid yet, so this node's clock is behind.
     NotYetValid,
     /// The request cannot be parsed, or is not signed by its own key.
     Request,
@@ -91,7 +91,7 @@ impl RootAuthority {
         Ok(Self { pem: certificate.pem().into(), certificate: certificate.der().clone(), key })
     }
 
-    /// Reads a root from its stored certificate and key.
+    /// Reads the cluster's root CA from its certificate and private key in PEM.
     pub fn read(pem: &str, key: &str) -> Result<Self, AuthorityError> {
         let certificate = first(pem).ok_or(AuthorityError::Unreadable("the root's certificate"))?;
         let key = KeyPair::from_pem(key).map_err(|_| AuthorityError::Unreadable("the root's key"))?;
@@ -177,7 +177,8 @@ impl CertificateSigner {
         self.hash
     }
 
-    /// The cluster that the CA was made for: its certificate is called `CLUSTER REGION`. `None` if it has another form of name.
+    /// Returns the name of the cluster that this region's CA was made for, from its certificate's common name `CLUSTER REGION`. `None` if
+    /// that name has another form.
     pub fn names_cluster(&self) -> Option<String> {
         let certificate = first(&self.chain)?;
         let (_, parsed) = X509Certificate::from_der(&certificate).ok()?;
@@ -213,7 +214,7 @@ impl CertificateSigner {
         Ok(format!("{}{}", certificate.pem(), self.chain).into())
     }
 
-    /// Creates a key and a certificate for a node without a request.
+    /// Creates a key and a certificate for a node directly, without a signing request from that node.
     pub fn issue_first(&self, node: &str, wall: SystemTime) -> Result<Credentials, AuthorityError> {
         let request = SigningRequest::create(node)?;
         let chain = self.sign(&request.der, node, wall)?;

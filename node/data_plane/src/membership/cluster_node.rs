@@ -125,7 +125,7 @@ use tokio::sync::Notify;
 
 const BUILD: &str = env!("CARGO_PKG_VERSION");
 
-/// How long the messages that announce a leave have to get out.
+/// How long a node that leaves the cluster waits for its announcement to be sent to its peers.
 const LEAVE_WAIT: Duration = Duration::from_millis(300);
 
 /// Handles to the parts of a node that the cluster code reports to peers or changes for them, such as the status, records and bans.
@@ -171,7 +171,7 @@ pub struct ClusterNode {
     gossip: Arc<Gossip>,
     /// The node's limiter, which also counts shared limits together with other nodes.
     limiter: Arc<Limiter>,
-    /// Peers over which messages about limits reach members of other regions.
+    /// The cached next hops by which rate limit messages reach members of other regions.
     message_routes: Mutex<MessageRoutes>,
     /// Replicated records that peers have sent and that are not merged yet.
     received_batches: ReceivedBatches,
@@ -184,7 +184,7 @@ pub struct ClusterNode {
     tier_peers: TierPeers,
     /// Extra time that is added to the timeouts of questions to other members. It is zero outside tests.
     extra_answer_time: Duration,
-    /// Whether a peer has ever sent a message about purges.
+    /// Whether any peer has ever sent this node a message about cache purges.
     has_purging_peers: AtomicBool,
     other_caches: Mutex<cluster::purges::OtherCaches>,
     remote_decisions: RemoteDecisions,
@@ -194,9 +194,10 @@ pub struct ClusterNode {
     remembered: Mutex<RememberedPeers>,
     /// Whether there is a link to any peer.
     is_linked: AtomicBool,
-    /// Stored peers at whose addresses no node is expected.
+    /// The peers stored on disk that have left the cluster or were removed from it, and whose addresses this node no longer tries.
     departed: Mutex<DepartedPeers>,
-    /// The socket for peers. It is bound at the start, and kept here until the task `door` takes it.
+    /// The listening socket for peers. It is bound at the start, and kept here until the background task that accepts peers, `door`, takes
+    /// it.
     listener: Mutex<Option<Box<dyn Listener>>>,
     bound: SocketAddr,
     /// Addresses that operators have given with `shoal join`.
@@ -205,7 +206,7 @@ pub struct ClusterNode {
     spare_token: Mutex<Option<JoinToken>>,
     /// Notified when a link fails because the two nodes have different secrets.
     keyring_mismatch: Notify,
-    /// Wakes the task `seeds` to search for nodes at once.
+    /// Wakes the background task `seeds`, so that it searches for unknown cluster nodes at once.
     seek_now: Notify,
     /// The parts of the node that the cluster's tasks use. Unset until the node has started.
     environment: OnceLock<MemberEnvironment>,
@@ -430,7 +431,8 @@ impl ClusterNode {
         }
     }
 
-    /// How long a region has been unreachable, or the other nodes of this one. Keys that were revoked there may still be accepted here.
+    /// Returns for how long another region, or all other nodes of this region, have been unreachable. API keys that were revoked there
+    /// meanwhile may still be accepted here.
     pub(crate) fn region_silence(&self) -> Duration {
         Duration::from_millis(self.region_silence.load(Relaxed))
     }
@@ -477,7 +479,8 @@ impl ClusterNode {
         self.log_as(about, line, line);
     }
 
-    /// Like [`Self::log`], for lines that contain changing values: `gist` is compared instead of the line.
+    /// Logs a line that contains changing values, such as counts. Repeats are suppressed as in [`Self::log`], but are recognised by `gist`,
+    /// a text that stays the same, instead of by the whole line.
     fn log_as(&self, about: &str, gist: &str, line: &str) {
         let admitted = lock(&self.log_throttle).admit(about, gist, self.world.now());
         let Some(suppressed) = admitted else { return };
@@ -578,7 +581,8 @@ impl PeerAuthenticator for DeferredAuthenticator {
     }
 }
 
-/// An error that does not count as a failed authentication: the certificate will be there soon.
+/// Returns the error for a peer connection while this node has no certificate yet. It does not count as a failed authentication, because
+/// the certificate is expected soon.
 fn not_enrolled_yet() -> io::Error {
     io::Error::new(io::ErrorKind::NotConnected, "this node has no certificate yet")
 }

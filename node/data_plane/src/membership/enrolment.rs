@@ -52,7 +52,8 @@ pub struct CertificateRequest {
 #[derive(Clone, Debug)]
 pub enum EnrolmentProof {
     Token(JoinToken),
-    /// The current certificate with its chain to the root, in PEM, and a signature of the request by its key.
+    /// The proof for a renewal: the node's current certificate with its chain to the root, in PEM, and a signature of the signing request
+    /// by that certificate's key.
     Renewal {
         chain: Arc<str>,
         signature: Vec<u8>,
@@ -83,11 +84,11 @@ pub enum EnrolRefusal {
     NameTaken {
         node: Arc<str>,
     },
-    /// The current certificate is not valid.
+    /// The node's current certificate, which it presented to get a renewal, is not valid.
     Renewal(PeerAuthError),
-    /// The current certificate is valid, but belongs to another node, or its key has not signed the request.
+    /// The certificate presented for a renewal is valid, but belongs to another node, or its key has not signed the request.
     NotOwner,
-    /// This member cannot sign for the region, and has to forward the request.
+    /// This member does not have the CA of the node's region, and has to forward the certificate request to a member that does.
     NoSigner {
         region: Arc<str>,
     },
@@ -147,7 +148,8 @@ impl EnrolmentServer {
         Ok(EnrolmentGrant { chain, keyring: keyring.reveal(), signer: (role == JoinRole::Signer).then_some(signer) })
     }
 
-    /// Checks that the request was signed with the key of the certificate that it is to replace.
+    /// Checks that a renewal request was signed with the key of the node's current certificate, and that this certificate is valid and
+    /// names that node.
     fn check_renewal(
         &self,
         request: &CertificateRequest,
@@ -235,7 +237,8 @@ pub trait EnrolmentHosts: Send + Sync {
 #[derive(Debug)]
 pub enum EnrolmentOutcome {
     Granted(Box<EnrolmentGrant>),
-    /// The member has refused. `last` is whether that is final: see [`EnrolRefusal::is_final`].
+    /// The member has refused to issue the certificate. `last` is whether other members would refuse as well: see
+    /// [`EnrolRefusal::is_final`].
     Refused {
         why: Arc<str>,
         last: bool,

@@ -33,9 +33,9 @@ pub enum JoinMethodError {
     InsecureAddress {
         address: SocketAddr,
     },
-    /// There is neither a certificate nor a token.
+    /// The node has neither a certificate nor a join token.
     NoCredentials,
-    /// The stored certificate is for another node, and there is no token.
+    /// The stored certificate is for another node, and there is no join token with which to get a new one.
     OtherNode {
         certificate: Arc<str>,
         configured: Arc<str>,

@@ -18,7 +18,7 @@ use std::{
 /// This node's own figures for one key of a limit or quota, and the node that owns the key, that is, counts it for the region.
 pub struct KeyUsageReport {
     pub is_quota: bool,
-    /// The allowance of a key that has used nothing yet.
+    /// The full allowance of the limit: what remains for a key that has used nothing yet.
     pub burst: u64,
     pub remaining: u64,
     /// The rate limit key as nodes identify it to each other, and the name of the node that owns it. `None` if each node counts for itself.

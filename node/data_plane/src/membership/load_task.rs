@@ -28,7 +28,7 @@ pub struct LoadTask {
 #[derive(Default)]
 struct FollowedServices {
     all: Arc<[Arc<LiveService>]>,
-    /// How many services have an `overload` policy. Only their load concerns other nodes.
+    /// How many services have an `overload` policy. Only the load of those services is reported to other nodes.
     with_policy: usize,
 }
 

@@ -61,7 +61,7 @@ pub enum MemberPageReply {
     },
     Unreachable {
         why: String,
-        /// How long the member has been gone.
+        /// How long the member has been unreachable, if the cluster lists it as gone.
         gone: Option<Duration>,
     },
 }
@@ -89,8 +89,8 @@ pub trait DocumentPages: Send + Sync {
 }
 
 pub trait QueueOrders: Send + Sync {
-    /// Carries out an operator's order about a queue. The result is null if this node has no such queue, and has `error` if the order has
-    /// failed.
+    /// Carries out an operator's command for a queue. The JSON result is null if this node has no such queue, and has the field `error` if
+    /// the command has failed.
     fn carry_out(self: Arc<Self>, order: QueueOrder) -> BoxFuture<'static, Value>;
 }
 
@@ -109,7 +109,7 @@ pub struct DrainOrder {
     pub force: bool,
 }
 
-/// A member's answer to a [`DrainOrder`]. It has no defaults, so that no other answer counts as a confirmation.
+/// A member's response to a [`DrainOrder`]. Its fields have no serde defaults, so that no unrelated JSON is parsed as a confirmation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum DrainOutcome {

@@ -33,7 +33,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Default)]
 struct SaveProgress {
     last_shard: usize,
-    /// The last error, which is logged once and not with each attempt.
+    /// The last error in saving quota counts to disk. It is kept so that it is logged once and not with each attempt.
     last_error: Option<StoreError>,
 }
 

@@ -61,7 +61,7 @@ impl RegionSecret {
         }
     }
 
-    /// The whole secret as JSON.
+    /// Returns the whole region secret as JSON, including the private key of the region's CA and the cluster's keyring.
     pub fn reveal(&self) -> Secret {
         let written = RegionSecretJson {
             version: 1,

@@ -22,12 +22,12 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// 2026-01-01.
+/// The date at which tests begin, 2026-01-01, in seconds since 1970.
 const TODAY: u64 = 1_767_225_600;
 
 pub(super) const LIFE: Duration = Duration::from_secs(600);
 
-/// A world with a date and nothing else.
+/// A `World` for tests that provides only a wall clock, which the test sets.
 pub(super) struct TestWorld(AtomicU64);
 
 impl TestWorld {
@@ -103,7 +103,7 @@ impl TestCluster {
         CertificateNames::Cluster { cluster: self.name.clone() }
     }
 
-    /// Returns the store of a node that can enrol others in a region.
+    /// Returns a node's state store with the keyring and the CA of `region`, so that the node can enrol others there.
     pub(super) fn store(&self, region: &str) -> Arc<NodeStore> {
         let store = empty();
         // Without a disk the store returns an error, and keeps both in memory.

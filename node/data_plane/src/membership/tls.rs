@@ -281,7 +281,7 @@ fn with_peer_options(mut client: ClientConfig) -> ClientConfig {
     client
 }
 
-/// The world's clock, for rustls.
+/// Gives rustls the wall clock of the node's `World`, its interface to everything outside the process.
 struct TlsClock(Arc<dyn World>);
 
 fn clock(world: &Arc<dyn World>) -> Arc<dyn TimeProvider> {
@@ -307,7 +307,7 @@ struct RootVerifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Accepts certificates that lead to the root with this hash, which the other side has to include in its chain.
+/// Accepts peer certificates whose chain leads to the root CA with this hash. The peer has to include that root in its chain.
 #[derive(Debug)]
 struct RootHashVerifier {
     authority: AuthorityHash,

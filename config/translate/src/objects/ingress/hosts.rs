@@ -58,7 +58,7 @@ enum Role {
     #[default]
     Main,
     Canary,
-    /// The Ingress has only ACME challenges, and changes nothing for other paths.
+    /// The Ingress serves only the paths of ACME challenges, and changes nothing for the other paths of its host.
     Solver,
 }
 
@@ -90,7 +90,8 @@ impl IngressHosts {
         Self { owners: self.owners, ..Self::default() }
     }
 
-    /// Updates the facts about all hosts from the Ingresses in `store`. `base` has the hosts of the file's own routes.
+    /// Updates the facts about all hosts from the Ingresses in `store`. `base` is the node's own configuration, whose routes also name
+    /// hosts.
     pub(in crate::objects) fn update(
         &mut self,
         store: &ObjectStore,
@@ -244,7 +245,8 @@ impl Summary {
         }
     }
 
-    /// Returns the aliases of the Ingress or, without `is_alias`, the names that it wants redirected. Each pair is a host and such a name.
+    /// Returns pairs of a host of the Ingress and another name for it: with `is_alias` an alias, and otherwise the host with `www.` added
+    /// or removed, if the Ingress asks for that name to be redirected.
     fn further_names(&self, is_alias: bool) -> Vec<(&String, String)> {
         let mut hosts = self.hosts.iter().filter(|host| !host.is_empty());
         if is_alias {

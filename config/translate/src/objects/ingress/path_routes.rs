@@ -24,7 +24,8 @@ use serde_json::json;
 /// restricts no caller.
 const ATTEMPTS_MAX: usize = 8;
 
-/// A subset of the requests to an Ingress host, for which routes are made.
+/// The requests to an Ingress host for which one set of routes is made: those of one Ingress path, or those that one rule of an nginx
+/// snippet selects.
 pub(super) struct Placement<'p> {
     pub(super) id: String,
     pub(super) name: HostName<'p>,

@@ -146,8 +146,8 @@ impl PathMatch {
         Self { keys, ..Self::default() }.narrowed(rule, true)
     }
 
-    /// Narrows the match to the methods, headers and parameters of a snippet rule. Only the last rule of a path keeps the redirect to its
-    /// trailing slash.
+    /// Narrows this path match to the methods, headers and query parameters of a rule from an nginx snippet. Only the last rule of a path
+    /// keeps the match for the redirect from `/a` to `/a/`.
     pub(super) fn narrowed(&self, rule: &SnippetRule, is_last: bool) -> Self {
         let mut narrowed = self.clone();
         narrowed.without_slash.take_if(|_| !is_last);

@@ -81,7 +81,7 @@ impl ServerSnippets {
     }
 }
 
-/// Whether the snippets of an Ingress treat some paths of a location in another way than the rest.
+/// Whether the nginx snippets of an Ingress depend on the request path, for example through a `rewrite` or a `location` block.
 pub(super) fn depend_on_path(annotations: &Annotations<'_>) -> bool {
     let snippet = |name| Vec::from_iter(annotations.get(name).map(|text| (name, text.to_string())));
     let location = IngressLocation { patterns: vec![vec!["/".into()]], snippets: snippet("configuration-snippet"), ..Default::default() };
@@ -146,7 +146,7 @@ impl ConvertedHost {
     }
 }
 
-/// The arguments of the locations that ingress-nginx writes for a path.
+/// Returns the arguments of each nginx `location` block that ingress-nginx generates for an Ingress path, such as `=` and `/a`.
 fn patterns(path: &IngressPath, is_regex: bool) -> Vec<Vec<String>> {
     let text = &path.path;
     match path.kind {

@@ -56,7 +56,7 @@ pub(in crate::objects) fn network(written: &str) -> String {
     written.parse::<ipnet::IpNet>().map_or_else(|_| written.to_string(), |network| network.trunc().to_string())
 }
 
-/// Whether ingress-nginx takes a text for an origin: any scheme, a host that may begin with `*.`, and a port.
+/// Whether ingress-nginx accepts `text` as a CORS origin: `null`, or any scheme with a host that may begin with `*.` and have a port.
 pub(super) fn is_origin(text: &str) -> bool {
     let Some((scheme, host)) = text.split_once("://") else { return text == "null" };
     let is_made_of = |text: &str, more: &str| !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || more.contains(it));

@@ -30,7 +30,7 @@ const RESTRICTING: [&str; 9] = ["auth", "snippet", "modsecurity", "owasp", "bloc
 
 pub(super) struct GlobalSettings {
     pub(super) key: ObjectKey,
-    /// TOML for the chart's `config`.
+    /// The converted ingress-nginx settings as TOML, for the `config` value of shoal's Helm chart.
     pub(super) config: String,
     pub(super) problems: Vec<Problem>,
 }
@@ -100,7 +100,8 @@ pub(super) fn convert(object: &Value) -> GlobalSettings {
     settings
 }
 
-/// The provider for `global-auth-url`. Keys with a variable that shoal lacks stay in `data`.
+/// Converts ingress-nginx's `global-auth-url` settings into an external authentication provider. Keys with an nginx variable that shoal
+/// lacks stay in `data`, unconverted.
 fn login(data: &mut Data<'_>) -> Option<Table> {
     let url = data.0.get("global-auth-url").copied().filter(|url| !url.is_empty() && !url.contains('$'))?;
     data.take("global-auth-url");

@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// The timeout in milliseconds that stands for no timeout.
+/// The deadline, in milliseconds (one day), that a route gets when its Gateway API rule disables a timeout by setting it to zero.
 const UNBOUNDED_MS: u64 = 86_400_000;
 
 /// Converts a header modifier filter into route keys. `side` is `request` or `response`.

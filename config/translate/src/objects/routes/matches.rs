@@ -19,7 +19,7 @@ pub(super) struct Match {
     /// The method of the match followed by a space, or empty for any method.
     method: String,
     path: String,
-    /// The path without a slash at its end, if it is a prefix.
+    /// For a prefix match, the path prefix without a trailing slash. `None` for other kinds of match.
     pub(super) prefix: Option<String>,
     conditions: Table,
 }
@@ -104,8 +104,8 @@ pub(super) fn is_for_challenges(rule: &Rule) -> bool {
     !rule.matches.is_empty() && rule.matches.iter().all(is_challenge)
 }
 
-/// Replaces the regular expressions of a match with ones that shoal can read. The match then takes at least the same requests, with the
-/// same rank.
+/// Replaces the regular expressions of a route match, which may be invalid, with broader valid ones. The route then matches at least the
+/// same requests, with the same precedence.
 pub(super) fn widen(table: &mut Table) {
     for entry in &mut table.entries {
         if entry.path == ["path_regex"] {

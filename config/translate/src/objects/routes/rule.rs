@@ -101,7 +101,8 @@ impl RuleTranslation<'_, '_> {
         }
     }
 
-    /// Whether the rule has a filter that may keep callers out.
+    /// Whether the Gateway API rule or one of its backends has a filter that may restrict access, that is, any filter not known to be
+    /// harmless.
     fn may_protect(&self) -> bool {
         const HARMLESS: [&str; 6] =
             ["RequestHeaderModifier", "ResponseHeaderModifier", "RequestRedirect", "URLRewrite", "CORS", "RequestMirror"];

@@ -8,7 +8,8 @@ use serde_json::Value;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many different requests must return a field name before it counts as common. While there have been fewer, all must.
+/// In the responses to how many different mirrored requests a JSON field name must occur to count as a field of the service, and not as
+/// caller data such as a map key. While there have been fewer requests, it must occur for all.
 const REQUESTS_NEEDED: usize = 3;
 
 /// The most JSON field names that are remembered from the responses to mirrored requests.
@@ -21,7 +22,7 @@ type Requests = SmallVec<[u64; REQUESTS_NEEDED]>;
 #[derive(Default)]
 pub(crate) struct CommonNames {
     requests: Requests,
-    /// The requests whose responses had a field name, by the hash of the name.
+    /// For the hash of each JSON field name, the mirrored requests whose responses contained that name.
     seen: BTreeMap<u64, Requests>,
 }
 

@@ -19,15 +19,16 @@ const ROWS_MAX: usize = 1_000;
 /// The most clients that are listed for one difference between a service's and its mirror's responses.
 const CLIENTS_MAX: usize = 20;
 
-/// How many times a difference is checked for noise, by repeating the request at the route's own service. From then on, one request in this
-/// many is checked.
+/// How many times a difference in a mirror's responses is checked for noise, by repeating the request at the route's own service to see
+/// whether its responses vary too. From then on, one request in this many is checked.
 const CHECKS: u64 = 20;
 
 #[derive(Default)]
 pub(crate) struct Tally {
-    /// The counts by operation and difference.
+    /// The counts of the differences between a service's and its mirror's responses, by API operation and difference.
     rows: BTreeMap<(Arc<str>, Difference), Row>,
-    /// The field names that are common enough to be shown. `None` where an OpenAPI document lists the fields.
+    /// The JSON field names that occur in enough responses to be shown in reports; rarer ones may be caller data. `None` where an OpenAPI
+    /// document lists the fields.
     names: Option<CommonNames>,
 }
 
@@ -37,7 +38,8 @@ struct Row {
     clients: BTreeMap<Arc<str>, u64>,
     /// How many requests were repeated at the route's own service, to check whether this difference in the mirror's responses is noise.
     asked: u64,
-    /// How many of the requests that were repeated at the route's own service have given a result.
+    /// How many checks for noise have given a result. A check repeats a mirrored request at the route's own service, to see whether its
+    /// responses also differ in this way.
     checked: u64,
     /// How many repeated requests showed this difference between two responses of the route's own service.
     noisy: u64,
@@ -48,9 +50,10 @@ pub(crate) struct Compared<'a> {
     pub(crate) operation: &'a Arc<str>,
     pub(crate) client: Option<&'a Arc<str>>,
     pub(crate) differences: &'a BTreeSet<Difference>,
-    /// The field names in the responses. `None` where an OpenAPI document lists the fields.
+    /// The hashed JSON field names in the compared responses. `None` where an OpenAPI document lists the fields.
     pub(crate) names: Option<SeenNames>,
-    /// Whether the request may be sent again.
+    /// Whether the mirrored request may be sent to the route's own service again, to check whether a difference is noise. That holds for
+    /// GET and HEAD.
     pub(crate) is_repeatable: bool,
 }
 

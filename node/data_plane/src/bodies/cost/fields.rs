@@ -20,19 +20,22 @@ pub(super) struct FieldReader {
     settings: Arc<ReportedCost>,
     /// The number found in the response for each term of the request's cost, or `Err` if none of the term's values was a valid number.
     terms: Vec<Option<Result<u64, ()>>>,
-    /// The largest total of tokens that the response has reported, either directly or as the sum of the steps in one event.
+    /// The largest token count that the LLM's response has reported, either as a total or as the sum of the counts for the request's steps
+    /// within one streamed event.
     total: Option<u64>,
     steps: u64,
     batch_results: Option<u64>,
     stored: StoredWork,
     uncounted_tokens: u64,
-    /// Whether the current event of the stream has reported a token count, which also covers the text after it.
+    /// Whether the current event of the LLM's response stream has reported a token count. No tokens are then estimated for the generated
+    /// text in the rest of the event.
     has_count: bool,
     /// The open JSON objects and arrays that lie on the JSON path of a cost field.
     levels: Vec<Level>,
-    /// The number of open JSON objects and arrays below `levels`, which lie on the JSON path of no cost field.
+    /// The number of open JSON objects and arrays, nested within those in `levels`, that are skipped because no field that reports the
+    /// request's cost is inside them.
     skipped: u64,
-    /// The JSON paths of cost fields that lead to or through the next value.
+    /// Among the JSON paths at which the response may report the request's cost, those that lead to or through the next value.
     next: PathSet,
     expects_name: bool,
     token: Token,
@@ -52,9 +55,9 @@ struct Level {
 enum Token {
     None,
     Text,
-    /// After a backslash in a string.
+    /// The reader is inside a JSON string, right after a backslash.
     Escape,
-    /// A number, `true`, `false` or `null`.
+    /// The reader is inside an unquoted JSON value: a number, `true`, `false` or `null`.
     Bare,
 }
 

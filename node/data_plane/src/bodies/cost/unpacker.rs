@@ -5,8 +5,8 @@ use crate::protocol::transcoding::MessageCoding;
 use flate2::write::{MultiGzDecoder, ZlibDecoder};
 use std::io::{self, Write};
 
-/// How many bytes any body may decompress to, plus [`RATIO_MAX`] for each compressed byte. Beyond that it is not read, so that a few bytes
-/// cannot keep a worker busy.
+/// How many bytes a response body may decompress to while it is scanned for the request's cost, plus [`RATIO_MAX`] for each compressed
+/// byte. The rest is not scanned, so that a few bytes cannot keep a worker busy.
 const UNPACKED_FREE: u64 = 16 << 20;
 const RATIO_MAX: u64 = 200;
 
@@ -38,7 +38,8 @@ struct BoundedReader {
 }
 
 impl Unpacker {
-    /// Creates a reader that decompresses a body for `events`. `None` if there is no memory for a decoder.
+    /// Creates a reader that decompresses a response body and passes it to `events`, which looks for the request's cost. `None` if there is
+    /// no memory for a decoder.
     pub(super) fn new(coding: MessageCoding, events: EventReader) -> Option<Self> {
         let reader = BoundedReader { events, room: UNPACKED_FREE };
         let decoder = match coding {

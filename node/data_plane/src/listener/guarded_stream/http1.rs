@@ -116,7 +116,8 @@ impl GuardedStream {
         matches!(self.http1.messages, MessageSplitter::Tunnel)
     }
 
-    /// Applies the body length of the request that hyper has read.
+    /// Passes the body length from the request head that hyper has just parsed to the message splitter, which needs it to find the end of
+    /// the request.
     fn note_body_length(&mut self) {
         if let Some(length) = self.timer.take_body_length() {
             self.http1.messages.set_body_length(length);
@@ -180,7 +181,8 @@ impl GuardedStream {
         }
     }
 
-    /// Prepares for a new codec after a message that could not be parsed. It reads a placeholder request and nothing else.
+    /// Prepares the stream for a new hyper connection that sends the error response to a request that could not be parsed. That connection
+    /// reads a placeholder request and nothing else.
     pub(in crate::listener) fn prepare_rejection(&mut self) {
         self.timer.set_suspended(false);
         self.http1 = Http1Guard::default();

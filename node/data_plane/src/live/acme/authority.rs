@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The most bytes of a CA's response that are read.
 const ANSWER_MAX: usize = 256 << 10;
 
-/// The status of an answer, and the seconds of its `Retry-After`.
+/// The status of a response from the ACME CA, and the seconds of its `Retry-After`.
 type AnswerHead = (StatusCode, Option<u64>);
 
 #[derive(Clone)]

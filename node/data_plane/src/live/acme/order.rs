@@ -35,7 +35,7 @@ const MISSES_MAX: u32 = 3;
 /// The fewest seconds between two replacements of a closed ACME account. The CA may close or refuse each new one.
 const ACCOUNT_INTERVAL: u64 = 24 * 3_600;
 
-/// The longest token of a challenge. They have 43 characters or so.
+/// The longest accepted token of an ACME challenge. Usual tokens have about 43 characters.
 const TOKEN_MAX: usize = 256;
 
 pub(super) struct Ordering<'a> {
@@ -43,7 +43,8 @@ pub(super) struct Ordering<'a> {
     pub(super) config: &'a AcmeConfig,
     pub(super) authority: Authority,
     pub(super) name: &'a Arc<str>,
-    /// The certificate that the CA has advised to renew. Such orders may be exempt from its rate limits.
+    /// The id of the certificate that this ACME order replaces, if the CA has advised renewing it. Such orders may be exempt from the CA's
+    /// rate limits.
     pub(super) replaces: Option<(String, String)>,
     /// How many attempts in a row to get the ACME certificate have failed before this one.
     pub(super) failures: u32,
@@ -82,7 +83,8 @@ impl Ordering<'_> {
         self.place(&account).await.map(|order| (account, order))
     }
 
-    /// Whether the CA has lost or closed the account. It also says `unauthorized` for a name that it will not issue for.
+    /// Whether `error` means that the CA has lost or closed the ACME account. The error `unauthorized` needs another request to decide,
+    /// because the CA also returns it for a name that it will not issue for.
     async fn is_gone(&self, account: &Account, error: &Error, replaced_at: u64) -> bool {
         if !is_problem(error, "unauthorized") || self.acme.wall_seconds() < replaced_at + ACCOUNT_INTERVAL {
             return is_problem(error, "accountDoesNotExist");
@@ -198,8 +200,8 @@ impl Ordering<'_> {
         Ok(())
     }
 
-    /// Loads the stored ACME account, with the time when it replaced another. `None` if there is none of this `external_account` whose key
-    /// this node can read.
+    /// Loads the stored ACME account, with the time when it replaced an earlier one. `None` if none is stored, if it is bound to another
+    /// `external_account` than the configured one, or if this node cannot decrypt its key.
     async fn stored_account(&self) -> Result<Option<(Account, u64)>, Error> {
         let records = &self.acme.records;
         let id = account_id(&self.config.directory);

@@ -26,20 +26,21 @@ const PAUSE: (u64, u64) = (HOUR, 8 * 24 * HOUR);
 /// The age in seconds at which an ACME order is abandoned: while the host name is not validated, and once it is.
 const ORDER_MAX: (u64, u64) = (HOUR, 24 * HOUR);
 
-/// The limit on remembered hashes of ACME settings with which an order has failed. Untried settings skip the backoff, so nodes with
-/// different configuration files would otherwise order in turns without a wait.
+/// The limit on remembered hashes of ACME settings with which an order has failed. Settings that have not failed yet skip the backoff.
+/// Without these hashes, nodes with different configuration files would therefore order alternately without any wait.
 const SETTINGS_MAX: usize = 8;
 
 /// The most characters of an error that are stored.
 const ERROR_MAX: usize = 500;
 
-/// Why an attempt has brought no certificate.
+/// Why an attempt to order an ACME certificate has not produced one.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct OrderFailure {
     pub(super) text: String,
-    /// Whether the CA has refused an order, or an order that it had accepted was abandoned.
+    /// Whether the attempt counts as a failed ACME order, which has the longer backoff: the CA has refused the order, or an order that it
+    /// had accepted was abandoned.
     pub(super) is_counted: bool,
-    /// Whether the CA is still at work on the order, which is no failure yet.
+    /// Whether the ACME CA is still processing the order, so that the attempt does not count as a failure yet.
     pub(super) is_waiting: bool,
     pub(super) is_rate_limited: bool,
     /// The seconds of the CA's `Retry-After`.

@@ -28,15 +28,15 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// How often the keyring is checked, and whether a certificate is due.
+/// How often the ACME task checks whether a certificate is due, and whether the keyring can now decrypt a private key that was unreadable.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The delay between the turns of cluster members to order a due certificate. No member waits more than `TURNS_MAX` turns.
 const TURN: Duration = Duration::from_secs(10);
 const TURNS_MAX: usize = 12;
 
-/// How many turns a node waits before it orders a certificate if it sees no other member. The node may be new, and about to find a cluster
-/// that has the certificates.
+/// How many turns (periods of `TURN`) a node waits before it orders an ACME certificate if it sees no other member. The node may be new,
+/// and about to find a cluster that has the certificates.
 const TURNS_ALONE: usize = 2;
 
 /// How long a node waits after storing its ACME attempt, so that a competing attempt of another member can arrive.
@@ -101,8 +101,8 @@ impl Acme {
         }
     }
 
-    /// Whether this node may order certificates. A node that lacks records may lack a certificate that the cluster has, and one that drains
-    /// would not finish.
+    /// Whether this node may order ACME certificates now. A node that is still fetching the replicated records may lack a certificate that
+    /// the cluster has, and one that is draining would not finish the order.
     fn may_order(&self) -> bool {
         self.status.is_started()
             && self.records.catching_up().is_none()
@@ -180,7 +180,8 @@ impl Acme {
         offload(&*self.outbound.world, move || Authority::new(&config, outbound).map_err(|error| error.to_string())).await
     }
 
-    /// Asks the CA when it wants each certificate renewed. It may want that early, for instance before it revokes them.
+    /// Keeps asking the ACME CA when each certificate should be renewed (RFC 9773). The CA may advise an early renewal, for instance before
+    /// it revokes certificates.
     async fn follow_advice(&self) {
         loop {
             sleep(INTERVAL).await;

@@ -11,7 +11,8 @@ use x509_parser::{
     prelude::{AttributeTypeAndValue, FromDer as _, GeneralName, X509Certificate, X509Name},
 };
 
-/// The attributes of names that have a short form (RFC 4514, section 3), and two that OpenSSL adds.
+/// The OIDs and short names of attributes in a certificate's distinguished name: those of RFC 4514, section 3, and other common ones such
+/// as `emailAddress`.
 const SHORT_NAMES: [(&str, &str); 17] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.4", "SN"),

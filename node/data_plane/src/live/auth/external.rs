@@ -45,7 +45,7 @@ const LOGIN_REDIRECT: StatusCode = StatusCode::FOUND;
 /// The response status if the external authorization service refuses a request without naming a status.
 const REFUSED_BY_SERVICE: StatusCode = StatusCode::FORBIDDEN;
 
-/// The most bytes of an answer's body that are read.
+/// The most bytes that are read of the body of a response from the external authorization service.
 const BODY_MAX: usize = 64 * 1024;
 
 pub struct ExternalAuth {
@@ -111,7 +111,7 @@ pub(crate) type RefusedResponse = Arc<Response<Bytes>>;
 type Judgement = Result<Result<ExternalAccept, RefusedResponse>, String>;
 
 impl ExternalAuthRequest<'_> {
-    /// Whether shoal has written this header to identify the caller. The service gets it even if `request_headers` omits it.
+    /// Whether shoal has written this header to identify the caller. The authorization service gets it even if `request_headers` omits it.
     fn names_caller(&self, name: &HeaderName) -> bool {
         self.caller.is_some_and(|caller| caller.header_fields().any(|(known, _)| known == name))
     }

@@ -41,7 +41,8 @@ pub struct Issuer {
 
 /// What `Issuer::prepare` needs in addition to the provider.
 pub(super) struct IssuerSetup<'a> {
-    /// The provider's issuer in the previous revision. It stays if nothing has changed, and otherwise hands over its keys.
+    /// The provider's token issuer in the previous configuration revision. It is reused if nothing has changed; otherwise the new issuer
+    /// takes over its signing keys.
     pub(super) before: Option<&'a Arc<Issuer>>,
     pub(super) records: &'a Arc<ApiKeyRegistry>,
     pub(super) state_dir: Option<&'a Path>,
@@ -82,9 +83,10 @@ pub(super) struct FetchState {
 /// The outcome of waiting for an issuer's keys.
 pub(super) enum KeyWait {
     Fetched,
-    /// No fetch was started, because the issuer did not have the signing key a moment ago, or its keys do not come from a URL.
+    /// No fetch of the token issuer's keys was started, because a very recent fetch did not return the wanted signing key, or because the
+    /// keys do not come from a URL.
     NotFound,
-    /// The issuer is down, too slow, or too many requests wait for it.
+    /// The token issuer is down or too slow, or too many requests are already waiting for its signing keys.
     Failed,
 }
 
@@ -207,7 +209,7 @@ impl Issuer {
         self.verifier.verify(token, wall)
     }
 
-    /// Whether a token that is refused for this reason may be accepted once the keys have been fetched.
+    /// Whether a token that is refused for this reason may be accepted once the issuer's signing keys have been fetched again.
     pub fn may_have_new_keys(&self, refusal: &TokenRefusal) -> bool {
         self.remote.is_some()
             && matches!(refusal, TokenRefusal::NoKeys | TokenRefusal::UnknownKey(_) | TokenRefusal::UnusedKey(_) | TokenRefusal::Signature)
@@ -291,7 +293,7 @@ impl Issuer {
     }
 }
 
-/// A request's slot among those that wait for keys. Dropping it frees the slot, also if the caller disconnects.
+/// A request's slot among those that wait for a token issuer's signing keys. Dropping it frees the slot, also if the caller disconnects.
 struct WaitingPlace<'a>(&'a AtomicUsize);
 
 impl Drop for WaitingPlace<'_> {

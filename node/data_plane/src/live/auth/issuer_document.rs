@@ -16,7 +16,7 @@ pub(crate) struct LoginEndpoints {
     pub(crate) token: String,
     pub(crate) userinfo: Option<String>,
     pub(crate) end_session: Option<String>,
-    /// Whether the client's secret may be in `Authorization`, as it may by default.
+    /// Whether the issuer's token endpoint accepts the OAuth client secret by HTTP Basic authentication, as it does by default.
     pub(crate) takes_basic: bool,
     /// Whether the issuer's authorization responses have the `iss` parameter.
     pub(crate) names_issuer: bool,
@@ -75,7 +75,8 @@ fn configuration_of(issuer: &TokenIssuer, document: &[u8]) -> Result<Value, Stri
     }
 }
 
-/// How long a response may be kept (RFC 9111, section 4.2). `None` if it does not say.
+/// Returns how long a token issuer's response may be cached, from its `Cache-Control` and `Age` (RFC 9111, section 4.2). `None` if they do
+/// not say.
 pub(super) fn lifetime(headers: &HeaderMap) -> Option<Duration> {
     let directives =
         || headers.get_all(header::CACHE_CONTROL).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));

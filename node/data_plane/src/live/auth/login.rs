@@ -77,7 +77,7 @@ pub struct LiveLogin {
 pub(crate) enum GrantError {
     /// The OAuth authorization code or refresh token is no longer valid.
     Refused(String),
-    /// The issuer is down, or it and the configuration do not fit together.
+    /// The token issuer is down, or the provider's configuration does not match the issuer.
     Failed(String),
     /// The authentication provider does not accept this user. Only a login, not a token refresh, ends with this error.
     Denied(String),
@@ -126,7 +126,8 @@ impl LiveLogin {
         lock(&self.health)
     }
 
-    /// Returns the file of the application's certificate, and when the certificate expires.
+    /// Returns the file of the certificate with which shoal authenticates to the issuer as an OAuth client, and when that certificate
+    /// expires. `None` if it uses another method.
     pub fn certificate(&self) -> Option<(&Path, SystemTime)> {
         if let ClientProof::Certificate(signer) = &self.proof { Some((&signer.file, signer.not_after)) } else { None }
     }

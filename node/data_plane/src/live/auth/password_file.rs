@@ -55,7 +55,7 @@ pub struct PasswordFile {
     /// Computes the fingerprints of remembered passwords. It is keyed at random, so that nobody can tell which passwords have the same
     /// hash.
     fingerprints: SipHasher24,
-    /// When each wrong password was checked, by its fingerprint.
+    /// When each remembered wrong password was checked, by the fingerprint (a keyed hash) of the password.
     wrong: Mutex<HashMap<u128, u64>>,
     places: Arc<Semaphore>,
     /// Limits how many passwords are hashed at once: half of the cores, so that requests have the others.
@@ -266,7 +266,8 @@ impl User {
     }
 }
 
-/// Reads `NAME:HASH`. As for Apache, the hash ends at the next colon. The error continues "line 3 …".
+/// Parses a `NAME:HASH` line of an `htpasswd` file. As in Apache, the hash ends at the next colon. The error is phrased to follow a line
+/// number, as in "line 3 has no name before the colon".
 fn parse_line(line: &[u8]) -> Result<(String, PasswordHash), String> {
     let line = str::from_utf8(line).map_err(|_| "is not UTF-8, in which callers send their names")?;
     let (name, rest) = line.split_once(':').ok_or("has no colon between a name and a hash")?;

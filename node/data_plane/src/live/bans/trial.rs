@@ -47,7 +47,8 @@ impl TrialBans {
             }
     }
 
-    /// Copies the bans caused by a configuration on trial into the ordinary ban table. To be called when that configuration is stored.
+    /// Copies the bans caused by a draft configuration that this node has tried out into the ordinary ban table. To be called when that
+    /// configuration is stored.
     pub(crate) fn keep(&self, time: BanTime) {
         let own = self.own.table();
         let left = |until: std::time::Instant| until.saturating_duration_since(time.now);

@@ -76,7 +76,7 @@ impl TransferResult {
     }
 }
 
-/// The wait in the details of a gRPC status, whose base64 may have padding or not.
+/// Returns the retry delay in a response's `grpc-status-details-bin` field, whose base64 may have padding or not.
 fn retry_info(answer: &HttpResponse) -> Option<Duration> {
     let details = answer.trailers.iter().chain([&answer.headers]).find_map(|fields| fields.get("grpc-status-details-bin"))?;
     proto::rpc_status::retry_delay(&BASE64_STANDARD_NO_PAD.decode(details.to_str().ok()?.trim_end_matches('=')).ok()?)

@@ -26,7 +26,7 @@ impl Episodes {
         self.0.is_some()
     }
 
-    /// Returns whether an episode of refusals begins or ends now. `refused` counts the refused requests since the last call.
+    /// Returns whether an episode of load shedding begins or ends now. `refused` counts the requests refused since the last call.
     pub(super) fn update(&mut self, is_calm: bool, refused: u64, now: Instant) -> Option<EpisodeChange> {
         let Some(episode) = &mut self.0 else {
             self.0 = (!is_calm || refused > 0).then_some(Episode { began: now, calm_since: None, refused });

@@ -21,9 +21,10 @@ const UNLIMITED_MIN: u64 = 1 << 62;
 
 /// The names that differ between the two versions of cgroups.
 struct CgroupVersion {
-    /// Files with a limit. Beyond `memory.high` the kernel slows a process down until it is as good as dead.
+    /// The names of the cgroup files that hold a memory limit. `memory.high` counts as one, because beyond it the kernel throttles a
+    /// process until it hardly runs.
     limits: &'static [&'static str],
-    /// The lines of `memory.stat` with memory that the kernel cannot take back.
+    /// The names of the counters in the cgroup's `memory.stat` for memory that the kernel cannot reclaim.
     used: &'static [&'static str],
 }
 
@@ -35,7 +36,7 @@ const VERSION_2: CgroupVersion = CgroupVersion {
 
 #[derive(Default)]
 pub(super) struct MemoryFiles {
-    /// The text of `/proc/self/cgroup` for which `cgroup` was found.
+    /// The content of `/proc/self/cgroup` at the time when the field `cgroup` was determined from it.
     membership: String,
     cgroup: Option<Cgroup>,
     /// The directories of the cgroups that have a limit, with that limit.
@@ -140,7 +141,7 @@ fn stat(disk: &dyn Disk, folder: &Path) -> String {
     text(disk, &folder.join("memory.stat")).unwrap_or_default()
 }
 
-/// The second word of the line whose first word is `name`.
+/// Returns the number that follows `name` on the line of `text` that begins with that word, as in `memory.stat`.
 fn number(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix([' ', '\t'])?.split_ascii_whitespace().next()?.parse().ok())
 }

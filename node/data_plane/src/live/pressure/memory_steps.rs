@@ -97,7 +97,8 @@ mod tests {
 
     const MIB: u64 = 1024 * 1024;
 
-    /// Each look is the second, the MiB in use of 1,000, and the step that follows.
+    /// Feeds memory readings to `MemorySteps`. Each of `looks` has the time in seconds, the MiB in use out of 1,000, and the expected load
+    /// shedding level.
     fn check(requests: usize, looks: &[(u64, u64, Step)]) {
         let (start, mut steps) = (Instant::now(), MemorySteps::default());
         for (second, used, expected) in looks {

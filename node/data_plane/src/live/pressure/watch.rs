@@ -37,7 +37,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// The time between two calls of [`release_freed_memory`], and between two checks whether a period of load shedding is over.
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time between two releases of freed memory without pressure. They return what reading a configuration has left.
+/// How often the allocator is made to return freed memory to the system while there is no memory pressure, such as the memory freed after
+/// reading a configuration.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
 const MIB: u64 = 1024 * 1024;
@@ -106,8 +107,8 @@ impl PressureWatch {
         }
     }
 
-    /// Measures how late the workers run a timer. Returns the mean, because the whole node refuses: one busy connection is no reason for
-    /// that where many workers are free.
+    /// Measures how late each worker thread runs a timer. Returns the mean, because load shedding affects the whole node: one busy
+    /// connection is no reason for it while many workers are free.
     async fn measure_workers(&self) -> Duration {
         let lateness = || {
             let world = self.world.clone();
@@ -224,9 +225,9 @@ fn is_due(last: &mut Option<Instant>, interval: Duration, now: Instant) -> bool 
     is_due
 }
 
-/// Makes the allocator return freed memory. mimalloc returns memory to the system a second after it was freed, but checks that only when it
-/// frees another of its pages, which an idle node does not. A block of this size has a page of its own. It is never written, and so takes
-/// no memory.
+/// Makes the allocator return freed memory, by allocating and freeing 1 MiB. mimalloc returns memory to the system a second after it was
+/// freed, but checks that only when it frees another of its pages, which an idle node does not. A block of 1 MiB has a page of its own. It
+/// is never written, and so takes no memory.
 fn release_freed_memory() {
     drop(std::hint::black_box(Vec::<u8>::with_capacity(MIB as usize)));
 }

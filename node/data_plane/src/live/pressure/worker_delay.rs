@@ -7,7 +7,7 @@
 use super::PressureStep;
 use std::time::{Duration, Instant};
 
-/// The time between two measurements of the workers' delay.
+/// The time between two measurements of the scheduling delay: how long a ready task waits for a worker thread.
 pub(super) const INTERVAL: Duration = Duration::from_millis(10);
 
 /// The delay above which workers count as late. A request waits for a worker several times, so this is already a good part of what a caller
@@ -49,7 +49,8 @@ impl WorkerDelay {
 mod tests {
     use super::*;
 
-    /// Each run is a number of looks, their delay in milliseconds, and the step after the last of them.
+    /// Feeds scheduling delays to `WorkerDelay`. Each of `runs` has a number of measurements, their delay in milliseconds, and the expected
+    /// load shedding level after the last of them.
     fn check(runs: &[(u32, u64, PressureStep)]) {
         let (mut now, mut workers) = (Instant::now(), WorkerDelay::default());
         for (looks, delay, expected) in runs {

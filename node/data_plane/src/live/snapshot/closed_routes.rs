@@ -7,8 +7,8 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-/// The access restrictions of the cluster's newest configuration documents, while this node still serves older ones. It outlives
-/// configuration snapshots, because a change that the node cannot serve creates no snapshot.
+/// The access restrictions in the cluster's newest configuration documents, while this node cannot serve those and still serves older ones.
+/// This state outlives configuration snapshots, because a change that the node cannot serve creates no snapshot.
 #[derive(Default)]
 struct Newer {
     is_set: AtomicBool,

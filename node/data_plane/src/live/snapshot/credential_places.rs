@@ -12,7 +12,7 @@ pub(crate) struct CredentialPlaces {
     pub(crate) other_key_parameters: Box<[Arc<str>]>,
     /// The cookies with credentials, which endpoints do not get. Browsers send them to every route of a host.
     pub(crate) credential_cookies: Box<[Arc<str>]>,
-    /// Headers that only an external service may set.
+    /// The request headers that only an external authorization service may set. A caller's own values are removed.
     pub(crate) service_headers: Box<[http::HeaderName]>,
 }
 

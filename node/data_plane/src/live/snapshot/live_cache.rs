@@ -24,10 +24,12 @@ pub struct LiveCache {
     pub policy: Arc<CachePolicy>,
     /// The cache tag of the route, and for an API version or operation also those of the routes that it belongs to.
     pub tags: Vec<Tag>,
-    /// Cached responses from before this time are not used: writes may not have purged them while the route had other settings.
+    /// Responses cached before this time are not used. The route had other settings until then, under which write requests may not have
+    /// purged them.
     pub since: Instant,
     pub(crate) metrics: RouteCacheMetrics,
-    /// A value that is mixed into the route's cache keys: random while a change of the route is on trial, and otherwise 0.
+    /// A value that is mixed into the route's cache keys: random while the node tries out a draft configuration that changes the route, and
+    /// otherwise 0.
     pub(super) trial: AtomicU64,
     route: CacheKey,
     services: Vec<(ServiceName, CacheKey)>,
@@ -206,7 +208,8 @@ fn service_hash(live: &LiveService) -> CacheKey {
     KeyWriter::without_secret().add_list(settings).add_optional(secret).finish()
 }
 
-/// Writes settings as JSON without what differs between nodes, or changes when a line is added to the file.
+/// Serializes settings as JSON without their members `place` and `from_environment`, which may differ between nodes or change when a line
+/// is added to the configuration file.
 fn without_place(mut settings: Value) -> String {
     if let Value::Object(members) = &mut settings {
         members.retain(|name, _| !matches!(name.as_str(), "place" | "from_environment"));

@@ -61,8 +61,8 @@ impl EnvoyLimit {
         hasher.finish()
     }
 
-    /// Formats the values of a descriptor's counted entries for operators. Envoy does not tell where a value is from, so any may be a
-    /// credential.
+    /// Formats the values of an Envoy rate limit descriptor's counted entries for operators. Only those marked in `shown` may appear in
+    /// clear; the rest are hashed, because Envoy does not say where a value is from, so any may be a credential.
     pub fn displayed_key<'a>(&self, values: impl IntoIterator<Item = &'a [u8]>) -> Vec<String> {
         let is_plain = |text: &&str| (1..=SHOWN_MAX).contains(&text.len()) && !text.starts_with('#') && !text.contains(char::is_control);
         let one = |(value, is_shown): (&[u8], &bool)| match str::from_utf8(value).ok().filter(|text| *is_shown && is_plain(text)) {

@@ -18,16 +18,16 @@ const DIGESTS_MAX: usize = 16_384;
 
 pub(crate) struct LiveFiles {
     pub(crate) reads: Arc<Semaphore>,
-    /// The digests of files that are too large to read for each request, by their version.
+    /// The cached content hashes of served files that are too large to read for each request, keyed by the file's real path and metadata.
     pub(crate) digests: Arc<KeyedCache<u64, UnitWeighter>>,
     /// The `state_dir` that the node has started with, and uses until it starts again.
     state_dir: Option<PathBuf>,
-    /// Whether a route has `files`.
+    /// Whether any route serves static files with `files`.
     are_used: bool,
     /// The real paths of the node's files that no route may serve. Empty if no route has `files`.
     private: Vec<PathBuf>,
-    /// The private paths that are symbolic links, with the real path of their directory. Kubernetes has them lead to another file for each
-    /// version of a secret.
+    /// Among the node's files that no route may serve, those that are symbolic links, each with the real path of its directory. Kubernetes
+    /// points such a link at another file for each version of a Secret.
     links: Vec<(PathBuf, PathBuf)>,
 }
 

@@ -30,14 +30,14 @@ type ClaimUses = BTreeSet<(Box<str>, Option<Box<str>>)>;
 struct Place {
     host: HostPattern,
     listeners: Vec<ListenerName>,
-    /// The configuration document that defines these routes of a login provider. `None` for the document `main`, for the provider's own
-    /// document, and for a node's own configuration file.
+    /// The configuration document that defines these routes, if they use a login provider of another document. `None` for the document
+    /// `main`, for the provider's own document, and for a node's own configuration file.
     team: Option<Box<str>>,
 }
 
 impl LiveLogins {
-    /// Collects the providers that have a login, or returns `None` without any. One whose document is closed at this node counts, because
-    /// browsers still send its cookie.
+    /// Collects the authentication providers that have a browser login, or returns `None` without any. A provider also counts if this node
+    /// cannot serve its configuration document, because browsers still send its cookie.
     pub(super) fn prepare(gateway: &GatewayConfig, providers: &[Arc<LiveProvider>]) -> Option<Self> {
         providers.iter().find(|live| live.provider.cookie.as_ref().is_some_and(|name| name.starts_with(LOGIN_COOKIE_PREFIX)))?;
         let log = &gateway.telemetry.access_log;
@@ -84,9 +84,10 @@ impl UsedLogin {
         document.filter(|name| *name != MAIN_DOCUMENT && Some(*name) != self.provider.provider.place.document())
     }
 
-    /// Returns three sets of claims for a login session on this host; the first that fits into cookies is used. They are the claims read by
-    /// all routes that are meant for the host, those read by routes of the configuration `document` that needs the session now, and those
-    /// that the `earlier` session has held. So the claims that one team reads cost the users of another nothing.
+    /// Returns three candidate sets of claims for a login session on this host; the first that fits into cookies is used. They are the
+    /// claims read by all routes that are meant for the host, those read by routes of the configuration `document` that needs the session
+    /// now, and those that the `earlier` session has held. So the claims that one document's routes read cannot crowd out those that
+    /// another's users need.
     pub(crate) fn wanted_claims(&self, host: &str, document: Option<&str>, earlier: Option<&Session>) -> [Vec<ClaimUse<'_>>; 3] {
         let here: Vec<_> = self.places.iter().filter(|(place, _)| place.host.covers(host)).collect();
         let closest = here.iter().map(|(place, _)| place.host.specificity()).max();
@@ -108,9 +109,10 @@ impl UsedLogin {
         sizes.map(|all| all.into_iter().cold_collect::<BTreeSet<_>>().into_iter().collect())
     }
 
-    /// Decides whether this login provider answers a request for one of its own paths, such as its callback, which requires one of its
-    /// routes on the host. If so, returns how specifically those routes match the host. A wildcard route in a team's configuration document
-    /// takes no such paths from a host that others have named, and a team's provider takes none from the routes of another document.
+    /// Decides whether this login provider answers a request for one of its own paths, such as its callback. That requires a route on the
+    /// host that uses the provider; the result is how specifically such routes match the host. A wildcard route in a third document
+    /// (neither `main` nor the provider's) does not count if another document's route matches the host more specifically. A provider
+    /// defined in a document other than `main` never answers a request that another document's route matches without using it.
     pub(crate) fn serves(&self, request: &RoutingRequest<'_>, table: &RoutingTable) -> Option<(u8, usize)> {
         let provider = &self.provider.provider;
         let other = table.find(request, &mut ()).filter(|route| !route.has_provider(&provider.name));

@@ -28,7 +28,8 @@ pub struct LiveMirror {
     pub(crate) places: Arc<Semaphore>,
     route: RouteId,
     since: Instant,
-    /// The counts of mirrored requests by result: the node's metric, and the count since `since`.
+    /// The counts of mirrored requests by result. Each pair has the node's metric counter, and this mirror's own count since the time in
+    /// the field `since`.
     results: [(Counter, AtomicU64); CopyResult::ALL.len()],
     tally: Mutex<Tally>,
 }

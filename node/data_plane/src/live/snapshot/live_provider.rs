@@ -18,8 +18,8 @@ pub struct LiveProvider {
     /// The position among the authentication providers of the configuration snapshot.
     pub index: u32,
     pub provider: Arc<AuthProvider>,
-    /// Whether a tenant has defined the authentication provider in a Kubernetes object. Its verdict then counts only on the routes that
-    /// name it.
+    /// Whether a tenant has defined the authentication provider in a Kubernetes object. It then affects only the routes that name it: other
+    /// routes do not remove its credentials from requests.
     pub(crate) is_of_object: bool,
     pub method: LiveAuthMethod,
     /// The value of `WWW-Authenticate` for callers that are not authenticated.

@@ -53,13 +53,13 @@ pub struct LiveRoute {
     pub(crate) adapts_responses: bool,
     /// Whether the route may read or change a header that shoal adds. Those headers then have to be inserted into the request's header map.
     pub names_added_header: bool,
-    /// Whether the route has `require`, a limit with `when`, or a computed value.
+    /// Whether the route evaluates CEL expressions: it has `require`, a limit with `when`, or a computed value.
     pub(crate) has_expressions: bool,
     pub(crate) has_processors: bool,
-    /// Whether the body names the operation: with `operations_by` or `mcp`.
+    /// Whether the request body selects the API operation, because the route has `operations_by` or `mcp`.
     pub(crate) has_body_operations: bool,
     pub(crate) is_mcp: bool,
-    /// Whether processors or edits may read the bodies of the route's responses.
+    /// Whether external processors or the route's edits may read the bodies of its responses.
     pub(crate) reads_responses: bool,
     /// Whether the caller's original headers are kept, because request handling reads them after the route may have changed them.
     pub(crate) keeps_sent_headers: bool,
@@ -106,7 +106,8 @@ pub struct RouteService {
     pub service: Arc<LiveService>,
     /// The load that the route's requests put on this service.
     pub(crate) load: Arc<RouteLoad>,
-    /// The settings for this service's share of the split. Only the backends of a Kubernetes object can have them.
+    /// The settings for this service's share of a traffic split, such as its own header edits. Only the backends of a Kubernetes object can
+    /// have them.
     pub(crate) share: Option<Arc<SplitShare>>,
 }
 
@@ -119,7 +120,7 @@ pub(super) struct RouteSetup<'a> {
     pub(super) shared: &'a SharedState<'a>,
     /// The metrics of routes with several match rules, by route id and path. Rules with the same path share them.
     pub(super) metrics_of_lists: &'a RefCell<HashMap<(RouteId, Arc<str>), RouteMetrics>>,
-    /// The distinct `CredentialPlaces`, shared because most routes have the same.
+    /// The distinct `CredentialPlaces` (where a route's requests may carry credentials), which routes share because most have the same.
     pub(super) places: &'a RefCell<HashSet<Arc<CredentialPlaces>>>,
 }
 
@@ -132,7 +133,8 @@ impl RouteSetup<'_> {
         places
     }
 
-    /// Matches of one route that differ only in host or method record into the same series, and so share their totals.
+    /// Returns the metrics of a route. Its match rules that differ only in host or method record into the same series, and so share their
+    /// totals.
     fn metrics(&self, route: &Route) -> RouteMetrics {
         let new = || RouteMetrics::new(self.shared.metrics, route.id.clone(), path_template(route));
         match route.matcher.list {
@@ -153,7 +155,7 @@ impl LiveRoute {
         self.cost.as_ref().filter(|cost| cost.is_counted_by[limit]).map_or(self.route.cost, |cost| cost.settings.min)
     }
 
-    /// The route, its versions, and the operations of either.
+    /// Returns this route, the routes for its API versions, and the routes for the API operations of each of those.
     pub fn with_inner(self: &Arc<Self>) -> impl Iterator<Item = &Arc<Self>> {
         [self].into_iter().chain(&self.versions).flat_map(|live| [live].into_iter().chain(&live.operations))
     }
@@ -258,7 +260,7 @@ impl LiveRoute {
         inner
     }
 
-    /// Prepares a route without its versions, operations, cache and mirrors.
+    /// Prepares a route without its cache, its mirrors, and the routes for its API versions and operations.
     fn alone(route: &Arc<Route>, setup: &RouteSetup<'_>) -> Self {
         let RouteSetup { services, providers, node, shared, .. } = *setup;
         let action = LiveAction::prepare(route, services);
@@ -341,7 +343,8 @@ fn names_added_header(route: &Route) -> bool {
         || route.inner_routes().any(|route| names_added_header(route))
 }
 
-/// The path of a match as it was written, without the host; that of an operation as its document has it.
+/// Returns the path of a route's match as the configuration writes it, without the host. For an API operation, returns its path in the
+/// OpenAPI document.
 fn path_template(route: &Route) -> Arc<str> {
     if let Some(operation) = &route.operation {
         return operation.path().into();

@@ -34,8 +34,8 @@ use std::{
 };
 
 pub struct LiveService {
-    /// The service's configuration, never the same `Arc` as in the previous `LiveService`. That tells the service's actor to publish its
-    /// endpoints again.
+    /// The service's configuration. It is never the same `Arc` as in the previous `LiveService`: a new pointer tells the service's actor to
+    /// publish its endpoints again.
     pub service: Arc<ServiceConfig>,
     /// The service as the configuration has it.
     original: Arc<ServiceConfig>,
@@ -55,8 +55,8 @@ pub struct LiveService {
     pub metrics: ServiceMetrics,
     /// The metrics of overload protection. `None` without `overload`.
     pub overload_metrics: Option<OverloadMetrics>,
-    /// A value that is mixed into the cache keys of the service's responses: random while a change of the service is on trial, so that none
-    /// of them is used afterwards, and otherwise 0.
+    /// A value that is mixed into the cache keys of the service's responses. It is random while the node tries out a draft configuration
+    /// that changes the service, so that no response cached meanwhile is used afterwards, and otherwise 0.
     pub(crate) trial: AtomicU64,
 }
 

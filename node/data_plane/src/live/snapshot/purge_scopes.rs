@@ -8,13 +8,14 @@ use std::{
     sync::Arc,
 };
 
-/// For each configuration document that was last changed by an operator with access to only some documents, that operator's name patterns.
+/// For each configuration document that was last changed by an operator with access to only some documents, the patterns of the document
+/// names that this operator may access.
 pub type Confinements = BTreeMap<Arc<str>, Arc<[Arc<str>]>>;
 
 pub struct PurgeScopes {
     has_objects: bool,
-    /// The name patterns that confine the last author of each configuration document. They are no part of the configuration, and so outlive
-    /// snapshots.
+    /// The patterns of the document names that the last author of each configuration document may access, if that access is restricted.
+    /// They are not part of the configuration, and so outlive snapshots.
     confinements: Arc<ArcSwap<Confinements>>,
     /// The configuration documents that have a route with a cache.
     pub(crate) with_cache: BTreeSet<Arc<str>>,

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 pub(crate) struct TransparentRoutes {
     /// The listeners that have transparent routes. `None` stands for all listeners.
     listeners: Option<HashSet<ListenerName>>,
-    /// The headers by which any route is matched or any caller is identified, with hyphens for underscores.
+    /// The names of the request headers that any route matches on or that identify a caller, with underscores replaced by hyphens.
     deciding_headers: HashSet<String>,
 }
 

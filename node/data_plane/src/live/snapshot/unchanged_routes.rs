@@ -5,7 +5,7 @@ use config::{Route, RoutingTable};
 use std::sync::Arc;
 
 /// Returns a prepared route for each route of the table, reusing those of `previous`, and separately the ones that `prepare` built (none
-/// without `previous`). Nothing that the routes of `previous` refer to may have changed without the routes themselves.
+/// without `previous`). This is only correct if nothing that a reused route refers to has changed.
 pub(super) fn take_over(
     previous: Option<&Snapshot>,
     table: &RoutingTable,

@@ -31,7 +31,7 @@ struct UpstreamConnectionPool {
     id: ActorPath,
     upstream: Arc<Upstream>,
     world: Arc<dyn World>,
-    /// The node's supervision. The reference is weak, because the supervision holds the actor.
+    /// The node's supervision tree of actors. The reference is weak, because the tree holds the actor that owns this value.
     supervision: Weak<Supervision>,
 }
 

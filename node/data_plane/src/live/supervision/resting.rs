@@ -23,14 +23,14 @@ use std::{
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// The number of checks without a request after which an actor may be resting, that is, polling less often. That is half of `REST_AFTER`,
-/// because the actor checks at other moments.
+/// The number of checks without a new request after which an idle service's actor may already be polling less often, and so has to be
+/// woken. It spans half of `REST_AFTER`, because the actor checks for idleness at other moments.
 const QUIET_LOOKS: u32 = (REST_AFTER.as_millis() / INTERVAL.as_millis() / 2) as u32;
 
-/// A service's actors end after this many checks without a request: five minutes.
+/// An idle service's actors are stopped after this many periodic checks have found no new request, which takes five minutes.
 const UNUSED_LOOKS: u32 = 600;
 
-/// Decides from a count of requests when an actor has to be woken.
+/// Watches the request count of a service or connection pool, to decide when its idle actor has to be woken.
 #[derive(Default)]
 pub(super) struct UseWatch {
     count: u64,
@@ -48,7 +48,8 @@ impl UseWatch {
     }
 }
 
-/// Returns whether the service can run without actors. If so, its next upstream connection is reported, so that the actors can start.
+/// Returns whether the service can run without actors: it needs no background work such as lookups or health checks, and has no open
+/// connection. If so, its next upstream connection is reported, so that the actors can start.
 pub(super) fn try_rest(live: &LiveService) -> bool {
     let service = &live.service;
     let finds_endpoints =
@@ -80,7 +81,7 @@ impl ServiceActors {
 }
 
 impl Supervision {
-    /// Wakes the actors of resting services when requests come. Runs for as long as the node does.
+    /// Starts or wakes the actors of idle services when requests for them arrive. Runs for as long as the node does.
     pub async fn wake_used(self: Arc<Self>) {
         let used = &self.outbound.upstreams.used;
         let start_actors = async {
@@ -156,7 +157,8 @@ impl Supervision {
         log_unsupervised(&failed);
     }
 
-    /// Retires the endpoints of a changed or removed service, as their actors would if they were not resting.
+    /// Drains the connection pools that a changed or removed service no longer uses, in place of its actors, which are not running because
+    /// the service is idle.
     pub(super) fn retire_without_actors(
         &self,
         before: &LiveService,
@@ -184,8 +186,8 @@ impl Supervision {
         pools.chain([(branch.child("service"), "service", 1), (branch.clone(), "supervisor", 0)]).collect()
     }
 
-    /// Returns the configured services that are in use: those with actors or upstream connections. The others have all their endpoints in
-    /// rotation.
+    /// Returns the configured services that are in use: those with actors or upstream connections. In the other services, no endpoint is
+    /// excluded from load balancing.
     pub fn awake<'s>(&self, snapshot: &'s Snapshot) -> Vec<&'s Arc<LiveService>> {
         let services = self.lock_services();
         let seldom_used = lock(&self.seldom_used);

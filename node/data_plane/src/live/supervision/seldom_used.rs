@@ -15,8 +15,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// While fewer than this many services have actors, a service gets its actors with its first connection. After that, only once it needs
-/// them.
+/// While fewer than this many services have actors, a service's actors start with its first upstream connection. Beyond that, they start
+/// only once the service is busy or has a failing endpoint.
 const AWAKE_AT_ONCE: usize = 200;
 
 /// A service without actors counts as busy, and gets them, once it has had this many requests within [`BUSY_WITHIN`].
@@ -25,7 +25,7 @@ const BUSY_WITHIN: Duration = Duration::from_secs(10);
 
 /// Counts the recent requests of a service without actors.
 pub(super) struct RecentUse {
-    /// When the current period began, and how many requests the service had had by then.
+    /// When the current period of counting the service's requests began. `count` is its total number of requests at that time.
     since: Instant,
     count: u64,
 }
@@ -52,7 +52,8 @@ fn has_failing_endpoint(live: &LiveService, now: Instant) -> bool {
 }
 
 impl Supervision {
-    /// Handles services without actors that have opened a connection: wakes them while there is room, and tracks the use of the rest.
+    /// Handles services without actors that have opened an upstream connection. Starts their actors while fewer than `AWAKE_AT_ONCE`
+    /// services have any, and begins to count the requests of the rest.
     pub(super) fn note_first_use(self: &Arc<Self>, mut names: BTreeSet<ServiceName>) {
         let room = AWAKE_AT_ONCE.saturating_sub(self.lock_services().len());
         self.wake((0..room).map_while(|_| names.pop_first()).collect::<Vec<_>>());
@@ -66,7 +67,8 @@ impl Supervision {
         }
     }
 
-    /// Closes idle connections as the actors of the pools would, and gives actors to the services that need them.
+    /// Closes the idle connections of services that are in use without actors, and starts actors for those that have become busy or have a
+    /// failing endpoint.
     pub(super) fn maintain_seldom_used(self: &Arc<Self>) {
         let now = self.environment.world.now();
         let snapshot = self.snapshot.load_full();

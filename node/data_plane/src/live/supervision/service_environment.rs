@@ -13,7 +13,7 @@ use config::{KubernetesService, ServiceConfig};
 use std::sync::{Arc, Weak};
 
 pub(super) struct NodeServiceEnvironment {
-    /// The node's supervision. The reference is weak, because the supervision holds the actor.
+    /// The node's supervision tree of actors. The reference is weak, because the tree holds the actor that owns this value.
     supervision: Weak<Supervision>,
 }
 

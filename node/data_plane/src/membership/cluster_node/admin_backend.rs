@@ -158,7 +158,7 @@ fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The limit on members that are asked for a page at once.
+/// The most cluster members to which one admin API request is sent. They are asked concurrently.
 const ASKED_MAX: usize = 128;
 
 /// How long each cluster member has to respond to an API request from this node.

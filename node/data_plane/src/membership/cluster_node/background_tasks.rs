@@ -17,7 +17,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) const GOSSIP_ENDED: &str = "gossip has ended";
 
-/// Interval of attempts to bind the address for peers.
+/// The interval between attempts to bind the address on which this node listens for peers.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -64,7 +64,7 @@ impl TierPeers {
 }
 
 impl ClusterNode {
-    /// The number of peers with which responses are shared now.
+    /// Returns the number of peers with which this node currently shares cached responses.
     pub fn cache_peer_count(&self) -> usize {
         self.tier_peers.lock().len()
     }
@@ -87,7 +87,7 @@ impl ClusterNode {
         }))
     }
 
-    /// Runs one exchange with the owner of a cache key. Returns `None` if the owner has failed.
+    /// Asks the peer that owns a cache key for its cached response, and waits for the result. Returns `None` if that peer has failed.
     async fn converse(&self, peer: Arc<TierPeer>, question: TierQuestion) -> Option<TierAnswer> {
         let asked = self.world.now();
         let bytes_max = self.shared_bytes_max();

@@ -41,7 +41,8 @@ pub(super) const HOPS: u32 = 2;
 /// How often certificate files of an operator are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Longest sleep before the clock is read again, which an operator may have set.
+/// The longest sleep while waiting for a certificate's renewal time. The wall clock is then read again, because an operator may have
+/// changed it.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 /// How long a node that has a certificate tries to join again with a token, before it checks whether that is still necessary.
@@ -97,8 +98,8 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Joins again with the spare join token, if the cluster has replaced its secrets while this node was down. Its certificate is still
-    /// valid then, but no peer links with it.
+    /// Joins again with the join token that was not needed at the start, if the cluster has replaced its secrets while this node was down.
+    /// The node's certificate is still valid then, but no peer links with it.
     async fn refresh_keyring(&self, tls: &TlsAuthenticator) {
         let token = self.spare_token().clone();
         let Some(token) = token.filter(|token| self.has_outdated_secrets(token)) else { return };
@@ -119,8 +120,9 @@ impl ClusterNode {
         self.save_enrolment(enrolled, Some(number)).await;
     }
 
-    /// Whether this node has outdated secrets, rather than the peers that refuse it. Peers that are linked with it may be outdated as
-    /// well, so the majority decides, or the token, if it was signed with an unknown key.
+    /// After peers have refused this node for different cluster secrets, decides whether its own are the outdated ones. Linked peers may be
+    /// outdated too, so it is true if there are none or more peers refuse than are linked, and also if the join token was signed with a key
+    /// that this node lacks.
     fn has_outdated_secrets(&self, token: &JoinToken) -> bool {
         let claims = token.unverified_grant();
         let verified = self.store.keyring().map(|keyring| token.verify(&keyring, claims.authority, self.world.wall_time()).map(|_| ()));
@@ -193,8 +195,8 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Renews the certificate with the region's CA, which this node holds. That needs no proof: with a wrong clock, its last certificate
-    /// may be invalid for all members.
+    /// Renews this node's certificate by signing it with the region's CA, which this node holds. The old certificate is not checked: after
+    /// a wrong clock, it may be invalid for all members.
     async fn sign_own_renewal(&self, tls: &TlsAuthenticator, signer: &RegionAuthority) -> Result<(), String> {
         let authority = CertificateSigner::open(&self.cluster_config.name, signer).map_err(|error| error.to_string())?;
         let credentials = authority.issue_first(&self.node_config.name, self.world.wall_time()).map_err(|error| error.to_string())?;

@@ -7,7 +7,8 @@
 use cluster::member::{ClusterView, MemberLiveness, REMEMBERED_FOR};
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
-/// The limit on remembered departed peers, more than a store has peers. Further ones are looked for in vain.
+/// The limit on peers that are remembered as having left the cluster. It exceeds the number of peers that a node stores. The node keeps
+/// trying the addresses of any further ones.
 const DEPARTED_MAX: usize = 1_024;
 
 #[derive(Clone, Default)]
@@ -55,7 +56,8 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    /// What is left of member `b` of this state when it disappears after this time: whether it is looked for, and stored.
+    /// Lets member `b`, in the state `liveness`, vanish from the membership after `gone_for`. Returns whether its address is still tried,
+    /// and whether it stays among the stored peers.
     fn afterwards(liveness: impl Fn(Instant) -> MemberLiveness, forget_after: Duration, gone_for: Duration) -> (bool, bool) {
         let start = Instant::now();
         let mut view = ClusterView::of("a", &[("eu", "a"), ("eu", "b")]);

@@ -8,8 +8,8 @@ use cluster::{World, offload};
 use serde_json::json;
 use std::sync::Weak;
 
-/// The path at which members take drain orders. It is outside `/v1`, where operators could reach it by reading a page of another member. A
-/// release without it answers 404.
+/// The internal API path at which members receive commands to drain an endpoint. It is not below `/v1`, because operators can request any
+/// such path of another member with a read. A release without it answers 404.
 pub(super) const PAGE_PATH: &str = "/upstreams/order";
 
 impl ClusterNode {

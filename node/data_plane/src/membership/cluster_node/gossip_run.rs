@@ -8,7 +8,8 @@ use std::time::Duration;
 /// The longest wait for the disk to store this node's new generation, the number by which gossip tells its runs apart.
 const GENERATION_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Largest assumed error of a node's clock.
+/// The largest assumed error of a node's clock. A gossip generation (a node's run number, derived from its clock) that is further ahead is
+/// taken to be made up, and is not stored.
 const CLOCK_ERROR_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 
 impl ClusterNode {

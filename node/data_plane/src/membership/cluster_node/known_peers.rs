@@ -65,8 +65,8 @@ impl ClusterNode {
         }
     }
 
-    /// Whether the list of stored peers has room for more. `None` if all live members are already stored with their current address and
-    /// generation.
+    /// If a live member is not yet stored on disk with its current address and generation, returns whether the list of stored peers has
+    /// room for more. Otherwise returns `None`.
     fn has_room_for_new_peers(&self, view: &ClusterView) -> Option<bool> {
         let saved = self.store.peers();
         let is_saved = |member: &Member| {

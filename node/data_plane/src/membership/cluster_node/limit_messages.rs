@@ -27,7 +27,8 @@ const CONFIRM_WAIT_MAX: Duration = Duration::from_secs(2);
 const RESEND_INTERVAL: Duration = Duration::from_millis(300);
 const CONFIRM_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The peers over which a message for a member can be sent, best first. Computed when needed, for one version of the membership.
+/// For each member, the peers through which a rate limit message for it can be sent, best first. They are computed when needed, for one
+/// version of the membership.
 #[derive(Default)]
 pub(super) struct MessageRoutes {
     view: u64,
@@ -71,7 +72,7 @@ pub(crate) enum RemoteDecisionResult {
 }
 
 impl ClusterNode {
-    /// Receives a message from a link, and forwards it if it is for another member.
+    /// Handles a rate limit message from a peer, or forwards it if it is addressed to another member.
     pub(super) fn receive_limit_message(&self, from: &PeerInfo, message: LimitMessage) {
         if !message.to.is_empty() && *message.to != *self.node_config.name {
             if let Some(hops_left) = message.hops_left.min(HOPS_MAX).checked_sub(1) {

@@ -12,8 +12,9 @@ use config::ColdSort as _;
 use std::sync::Arc;
 
 impl ClusterNode {
-    /// Returns this node and the members of its region whose links are alive, the longest-running first. That member decides about
-    /// overload: it has followed the others for longest, so a node that starts never decides without knowing the services.
+    /// Returns this node and the members of its region whose links are alive, the longest-running first. The first one decides for the
+    /// region which services are overloaded: it has received load reports for longest, so a node that has just started never decides
+    /// without knowing the services.
     pub(crate) fn heard_in_region(&self) -> Vec<Arc<str>> {
         let view = self.gossip.view();
         let is_heard = |member: &&Member| member.name == view.me || member.is_alive() && self.peers.is_peer_alive(&member.name);

@@ -16,7 +16,7 @@ const LINES_MAX: usize = 100;
 pub(super) struct LogThrottle {
     /// The last log line about each subject, and when it was logged. Bounded by `LINES_MAX` for each interval.
     lines: BTreeMap<String, (String, Instant)>,
-    /// When the current interval began, and how many lines were logged in it.
+    /// When the current interval of log throttling began, and how many lines were logged in it.
     span: Option<(Instant, usize)>,
     suppressed: usize,
 }

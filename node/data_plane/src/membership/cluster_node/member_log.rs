@@ -16,7 +16,7 @@ const LONGEST: Duration = Duration::from_secs(5);
 /// The limit on member names in one log line. Further members are only counted.
 const NAMES_MAX: usize = 20;
 
-/// Liveness and generation of the other members.
+/// The liveness and generation (run number) of each other cluster member by name, as used to detect membership changes for the log.
 type LoggedMembers = BTreeMap<Arc<str>, (MemberLiveness, u64)>;
 
 /// The limit on members with the same membership change that each get an entry in the event log. More members share one entry.
@@ -26,10 +26,10 @@ const EVENTS_MAX: usize = 5;
 pub(super) struct MemberReport {
     event: MemberEvent,
     pub(super) at: Instant,
-    /// How long the members were gone.
+    /// How long the cluster members in this report were unreachable.
     gone_for: Duration,
     names: Vec<Arc<str>>,
-    /// Whether these are the members that this node has found when it started.
+    /// Whether the report lists the members that this node found when it started, rather than ones that have joined since.
     is_first: bool,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct MemberLog {
     members: LoggedMembers,
     /// The members' state in the last log lines. Changes that were undone since then are not logged.
     reported: LoggedMembers,
-    /// When the first and the latest event occurred that are not logged yet.
+    /// The times of the first and the latest membership change that have not been logged yet.
     pending: Option<(Instant, Instant)>,
     /// Whether anything was logged before. Members that this node finds when it starts have not just joined.
     has_reported: bool,
@@ -186,7 +186,8 @@ fn line(event: MemberEvent, gone_for: Duration, names: &[Arc<str>], has_reported
 mod tests {
     use super::*;
 
-    /// Checks the log lines of a node `me` that sees these members at these seconds: `b` alive, `b!` gone, `b.` left, `b2` restarted.
+    /// Checks the log lines of the node `me`. Each of `seconds` has a time and the members that it sees from then on: `b` is alive, `b!` is
+    /// gone, `b.` has left, and `b2` has restarted.
     fn check(seconds: &[(u64, &str)], expected: &[&str]) {
         let start = Instant::now();
         let (mut log, mut lines) = (MemberLog::default(), Vec::new());

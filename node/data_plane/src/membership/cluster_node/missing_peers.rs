@@ -34,7 +34,8 @@ impl ClusterNode {
         self.remembered_peers(&view).add_to(view.clone())
     }
 
-    /// Counts the missing peers. That costs little once there are none.
+    /// Counts the peers in this region, and the whole regions, that this node knows from an earlier run and has not found since its start.
+    /// This is cheap once none is missing.
     pub(super) fn missed_members(&self) -> MissedNodes {
         let remembered = lock(&self.remembered);
         if remembered.missing().next().is_none() {
@@ -55,8 +56,8 @@ impl ClusterNode {
         remembered
     }
 
-    /// Makes the cluster forget the peers in `scope` that this node knows from an earlier run and has not found. Returns whether there are
-    /// any.
+    /// Removes from the cluster's membership the peers in `scope` (one member or a region) that this node knows from an earlier run and has
+    /// not found since its start. Returns whether there are any.
     pub(super) fn forget_missing_peers(&self, scope: &ForgetScope) -> bool {
         let is_meant = |peer: &&KnownPeer| match scope {
             ForgetScope::Member(name) => peer.name == *name,

@@ -17,7 +17,8 @@ pub(super) fn matches_links(view: &ClusterView, linked: &BTreeMap<Arc<str>, u64>
         && neighbours.all(|member| linked.contains_key(&member.name))
 }
 
-/// Whether another member sees this run of this node, and no live member that this node does not see. `page` is its response to `/v1/sees`.
+/// Whether another member sees this node as alive in its current run, and sees no live member that this node does not. `page` is that
+/// member's response to `/v1/sees`.
 pub(super) fn matches_page(view: &ClusterView, page: &Value) -> bool {
     let Some(page) = read_seen_members(page) else { return false };
     // Earlier releases list no generations.

@@ -30,8 +30,8 @@ use std::{
     sync::{Arc, Weak, atomic::Ordering::Relaxed},
 };
 
-/// The limit on hops of a request for another member: to a representative of this region, of one in between, of the member's region, and to
-/// the member.
+/// The limit on hops of a request for another member. The longest way leads through the representatives (members that connect regions) of
+/// this region, of one in between and of the member's region, and then to the member.
 pub(super) const HOPS: u32 = 4;
 
 /// Most members that are asked whether they can sign a certificate.

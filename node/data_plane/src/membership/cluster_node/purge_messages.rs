@@ -120,7 +120,8 @@ impl ClusterNode {
         }
     }
 
-    /// Answers whether this node has reached the purge position in the query: with an empty body if so, else with the reason.
+    /// Answers a peer that asks whether this node has applied all cache purges up to the log position in `query`: with an empty body if so,
+    /// else with the reason.
     pub(super) async fn purge_page(&self, query: &str) -> Bytes {
         let position =
             query.split_once('&').and_then(|(log, next)| Some(PurgePosition { log: log.parse().ok()?, next: next.parse().ok()? }));

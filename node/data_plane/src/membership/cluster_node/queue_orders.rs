@@ -44,7 +44,8 @@ fn query_of(order: &QueueOrder) -> String {
     config::percent::encode(&serde_json::json!(order).to_string()).to_string()
 }
 
-/// Carries out a peer's order about a queue and returns the result as JSON. `None` for an order that this release does not know.
+/// Carries out an operator's queue command that a peer has forwarded, and returns the result as JSON. `None` for a command that this
+/// release does not know.
 pub(super) async fn page(queues: &Weak<dyn QueueOrders>, query: &str) -> Option<Bytes> {
     let order = serde_json::from_slice(&config::percent::decode(query.as_bytes())).ok()?;
     Some(queues.upgrade()?.carry_out(order).await.to_string().into())

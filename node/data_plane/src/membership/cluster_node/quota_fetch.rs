@@ -25,8 +25,8 @@ const ROWS_MAX: usize = 40_000;
 /// The interval at which a starting node again requests quota usage from peers that have not replied yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The pause between two rounds of asking members whom they see, per member asked, so that a large cluster gets no more requests than a
-/// small one.
+/// The pause between two rounds in which a starting node asks members which members they see. It is multiplied by the number asked, so that
+/// a large cluster gets no more requests than a small one.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(20);
 
 /// The result of asking a peer for its usage of quotas.
@@ -61,7 +61,7 @@ pub(super) async fn page(cluster_node: &ClusterNode, from: &str) -> Option<Bytes
 }
 
 impl ClusterNode {
-    /// Whether there may be other nodes that know the usage of quotas.
+    /// Whether the cluster may have other nodes, from which a starting node should fetch how much of each quota is used.
     pub fn expects_peers(&self) -> bool {
         self.known_at_start.0 > 0
             || !self.cluster_config.join.is_empty()
@@ -103,8 +103,8 @@ impl ClusterNode {
         }
     }
 
-    /// Fetches the usage of quotas from connected peers. Returns once all of them have replied, and one of them knew the usage, or all
-    /// nodes that this one knew before its start have started as well.
+    /// Fetches the usage of quotas from connected peers. Returns once all of them have replied, and either one of them knew the usage, or
+    /// as many peers as this node knew before its start have replied that they have just started too.
     async fn fetch_quotas(&self) {
         let mut results: BTreeMap<Arc<str>, PeerQuotas> = BTreeMap::new();
         loop {

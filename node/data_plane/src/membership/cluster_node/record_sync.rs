@@ -47,10 +47,10 @@ const COMPARE_AGAIN: Duration = Duration::from_secs(1);
 /// How long after the first peer has reported the root hash of its replicated records all other peers are assumed to have done so.
 const ALL_PEERS_REPORT: Duration = Duration::from_secs(1);
 
-/// How long a node that has joined may take to catch up. After that it starts with the records that it has.
+/// How long a node that has newly joined may take to fetch the cluster's replicated records. After that it starts with those that it has.
 const JOINED_MAX: Duration = Duration::from_secs(30);
 
-/// How long a restarted node may take to catch up. It lacks only recent changes.
+/// How long a restarted node may take to fetch the cluster's replicated records. It lacks only recent changes.
 const RESTARTED_MAX: Duration = Duration::from_secs(5);
 
 /// How long a cluster member that seems to be down has to confirm that it has a replicated record.

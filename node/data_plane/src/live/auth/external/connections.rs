@@ -31,7 +31,7 @@ const IDLE_MAX: usize = 64;
 /// How long a connection is kept without a request.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// The largest head of an answer, in bytes.
+/// The largest response head that is accepted from the external service, in bytes.
 const HEAD_MAX: u32 = 64 * 1024;
 
 /// How long connecting may take. The exchange as a whole has a deadline, too.
@@ -70,9 +70,11 @@ impl ServiceConnections {
         self.target.endpoint_name()
     }
 
-    /// Sends a request, whose URI has only a path and a query. Of the answer's body, one byte more than `BODY_MAX` is read at most.
+    /// Sends a request, whose URI has only a path and a query, to the external service. At most `BODY_MAX` plus one bytes of the response
+    /// body are read.
     ///
-    /// The request may arrive twice, because the service can close a connection without a request at any moment. This has no deadline.
+    /// The request may arrive twice: it is repeated if a reused connection is lost, because the service can close an idle connection at any
+    /// moment. This function has no timeout.
     pub(super) async fn send(&self, world: &dyn World, mut request: Request<Full<Bytes>>) -> Result<HttpResponse, HttpClientError> {
         let _permit = self.exchanges.acquire().await.expect("the semaphore is never closed");
         if self.target.protocol == config::EndpointProtocol::H2 {
@@ -156,8 +158,8 @@ impl ServiceConnections {
         Ok(sender)
     }
 
-    /// Makes the next request open a new HTTP/2 connection. To be called when an answer does not come, because the service may be gone
-    /// without having closed this one. Other requests on it go on.
+    /// Makes the next request to the external service open a new HTTP/2 connection. To be called when a response does not arrive, because
+    /// the service may be gone without having closed the current connection. Requests in flight on that connection continue.
     pub(super) fn forget_shared(&self) {
         *lock(&self.shared) = None;
     }
@@ -175,7 +177,8 @@ async fn send_on_h2(mut sender: H2Sender, request: Request<Full<Bytes>>) -> Resu
     read_response(response, BodyLimit::Prefix(BODY_MAX + 1)).await
 }
 
-/// Whether the connection ended before an answer began. An answer that cannot be read would be no better on another connection.
+/// Whether the connection ended before a response began, so that the request can be repeated on another. That would not help with a
+/// response that cannot be parsed.
 fn is_lost(error: &HttpClientError) -> bool {
     matches!(error, HttpClientError::Head(error) if !error.is_parse())
 }

@@ -22,7 +22,7 @@ impl HeaderEdit {
     }
 }
 
-/// Makes the changes in their order, except to headers that only shoal may write.
+/// Applies an external service's header edits in order, skipping those for headers that only shoal may write.
 pub(crate) fn edit_headers(headers: &mut HeaderMap, edits: Vec<HeaderEdit>) {
     for edit in edits.into_iter().filter(|edit| head_checks::is_editable(edit.name())) {
         match edit {

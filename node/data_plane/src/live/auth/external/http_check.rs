@@ -143,8 +143,8 @@ pub(super) fn judge(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>
     Ok(Err(refuse(policy, asked, answer)))
 }
 
-/// Turns the headers of an accepting answer into header edits. The caller's own headers of these names are removed in any case, so all
-/// values of the service are added.
+/// Converts the headers of a response in which the authorization service accepts a request into header edits. The edits append all of the
+/// service's values, because the caller's own headers of these names are always removed.
 fn accept(policy: &ExternalAuthPolicy, answer: &HeaderMap) -> ExternalAccept {
     let adding = |names: &[HeaderName]| {
         let values = |name: &HeaderName| {

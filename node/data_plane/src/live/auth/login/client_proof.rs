@@ -34,7 +34,7 @@ pub(in crate::live::auth) enum ClientProof {
 }
 
 pub(in crate::live::auth) struct AssertionSigner {
-    /// The encoded header of each assertion, which names the certificate.
+    /// The encoded JWT header of each OAuth client assertion, which identifies the signing certificate.
     header: String,
     signer: Box<dyn Signer>,
     pub(super) file: PathBuf,
@@ -46,7 +46,7 @@ pub(in crate::live::auth) struct AssertionSigner {
 pub(super) struct ShownProof {
     pub(super) authorization: Option<HeaderValue>,
     pub(super) fields: Vec<(&'static str, String)>,
-    /// The secret in the credentials, which no message may repeat.
+    /// The secret part of the OAuth client credentials, which must not appear in any error message.
     pub(super) secret: Option<String>,
 }
 

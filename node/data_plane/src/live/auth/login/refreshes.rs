@@ -19,8 +19,8 @@ use tokio::sync::watch;
 
 /// How long the result of a token refresh is kept. The response with the new cookie may never have arrived.
 const RESULT_KEPT: Duration = Duration::from_secs(10 * 60);
-/// The duration from which an OAuth token refresh counts as slow. The requests that waited for it may have ended without the result, which
-/// is then kept for as long as the session can last.
+/// The duration from which an OAuth token refresh counts as slow. The requests that waited for a slow refresh may have ended without its
+/// result, so the result is kept for as long as the session can last.
 const SLOW: Duration = Duration::from_secs(1);
 /// How long a token refresh that failed because the issuer was down is remembered. The session does not retry meanwhile.
 const FAILURE_KEPT: Duration = Duration::from_secs(10);
@@ -119,8 +119,8 @@ impl Table {
 }
 
 impl LiveLogin {
-    /// Starts a token refresh, or returns the one that this node already has for this token. Without `member`, this node contacts the
-    /// issuer itself.
+    /// Starts an OAuth token refresh, or returns the running or finished one that this node has for this refresh token. `member` reaches
+    /// the cluster member that refreshes for all nodes; without it, this node contacts the issuer itself.
     pub(crate) fn refresh(
         self: &Arc<Self>,
         order: RefreshOrder,

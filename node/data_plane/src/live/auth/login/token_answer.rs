@@ -28,7 +28,7 @@ pub(super) struct TokenAnswer {
 pub(super) enum TokenFault {
     /// The OAuth authorization code or refresh token is no longer valid.
     Refused,
-    /// The issuer does not accept the application, which says nothing about the user.
+    /// The issuer refuses shoal as an OAuth client. That says nothing about the user's session.
     ClientRefused,
     Outage,
 }

@@ -11,7 +11,7 @@ const FAILURES_MIN: u32 = 3;
 
 #[derive(Default)]
 pub struct TokenHealth {
-    /// When and why the application's authentication at the issuer last failed.
+    /// When and why the token issuer last refused shoal's OAuth client credentials.
     client_refusal: Option<(Instant, String)>,
     last_failure: Option<(Instant, String)>,
     failures: u32,
@@ -35,12 +35,13 @@ impl TokenHealth {
         self.failures = 0;
     }
 
-    /// Why the issuer gives this application no tokens.
+    /// Returns why the token issuer has refused shoal's OAuth client credentials, if it has done so within `REFUSAL_KEPT`.
     pub fn client_refusal(&self, now: Instant) -> Option<&str> {
         self.client_refusal.as_ref().filter(|(at, _)| now < *at + REFUSAL_KEPT).map(|(_, why)| why.as_str())
     }
 
-    /// Returns why token refreshes keep failing, unless the issuer refuses the application itself.
+    /// Returns why OAuth token refreshes keep failing. `None` if they do not, or if the issuer refuses shoal's client credentials, which is
+    /// reported separately.
     pub fn outage(&self, now: Instant) -> Option<&str> {
         let (at, why) = self.last_failure.as_ref()?;
         (self.failures >= FAILURES_MIN && now < *at + OUTAGE_KEPT && self.client_refusal(now).is_none()).then_some(why)

@@ -10,7 +10,7 @@ const SALT_MAX: usize = 8;
 /// The base64 alphabet of crypt.
 const DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// The order in which the bytes of the digest are written, three at a time.
+/// The order in which MD5-crypt encodes the bytes of its digest, three at a time.
 const ORDER: [[usize; 3]; 5] = [[0, 6, 12], [1, 7, 13], [2, 8, 14], [3, 9, 15], [4, 10, 5]];
 
 pub(super) struct Md5Crypt {
@@ -21,7 +21,7 @@ pub(super) struct Md5Crypt {
 }
 
 impl Md5Crypt {
-    /// Reads `SALT$HASH`.
+    /// Parses the `SALT$HASH` part of an MD5-crypt password hash. `magic` is the prefix before it, `$apr1$` or `$1$`.
     pub(super) fn parse(magic: &'static str, text: &str) -> Option<Self> {
         let (salt, hash) = text.split_once('$')?;
         let hash: [u8; 22] = hash.as_bytes().try_into().ok()?;

@@ -25,7 +25,8 @@ pub(super) enum PasswordHash {
 }
 
 impl PasswordHash {
-    /// Parses a password hash. The error continues "line 3 …" and quotes nothing.
+    /// Parses a password hash from an `htpasswd` file. The error is phrased to follow a line number, as in "line 3 has …", and never quotes
+    /// the hash.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let incomplete = |kind: &str| format!("has a hash of the kind `{kind}` that is damaged or cut off");
         if let Some(rest) = text.strip_prefix("{SHA}") {
@@ -79,7 +80,8 @@ fn check_cost(what: &str, cost: u32, max: u32) -> Result<(), String> {
     if cost <= max { Ok(()) } else { Err(format!("has a hash whose {what} is above {max}, so that each check would take minutes")) }
 }
 
-/// The rounds of `$5$rounds=5000$SALT$HASH`, if it is complete.
+/// Returns the number of rounds of a SHA-crypt hash such as `$5$rounds=5000$SALT$HASH`. `None` if it is malformed, or `HASH` does not have
+/// `length` characters.
 fn sha_rounds(text: &str, length: usize) -> Option<u32> {
     let fields: Vec<&str> = PasswordHashRef::new(text).ok()?.as_str().split('$').skip(2).collect();
     let (params, hash) = match fields[..] {

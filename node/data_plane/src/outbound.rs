@@ -30,7 +30,7 @@ pub struct Outbound {
     pub upstreams: Upstreams,
     /// The watches on the Kubernetes pods that are endpoints of services.
     pub pods: PodWatches,
-    /// Counts the limits with `backend = "redis"`.
+    /// The connection to Redis in which the rate limits with `backend = "redis"` are counted.
     pub redis_store: Arc<RedisStore>,
     /// A second connection to the same Redis, for cached responses, so that they delay no limit.
     pub redis_responses: Arc<RedisStore>,

@@ -49,7 +49,7 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
-/// The most status page requests for which other nodes are asked at once.
+/// How many requests for the status of a queued request may be querying other nodes at the same time.
 const QUESTIONS_MAX: usize = 256;
 
 /// The most bytes that the queued messages being delivered may take of the node's memory for bodies. A larger message is delivered alone.
@@ -115,7 +115,7 @@ impl Queues {
         }
     }
 
-    /// Whether [`Self::add_stored`] has succeeded, or has nothing to do.
+    /// Whether [`Self::add_stored`] has found the queues that earlier runs left on disk. Always true on a node without a `state_dir`.
     pub(crate) fn has_listed(&self) -> bool {
         self.folder.is_none() || self.has_listed.load(Relaxed)
     }

@@ -86,10 +86,11 @@ pub struct ReplicatedRecords {
     catching_up: Mutex<Option<(CatchUpReason, Instant)>>,
 }
 
-/// Why a node may lack records that other nodes have. It is not ready for requests until it has them.
+/// Why a node may lack replicated records that other nodes have. It is not ready for requests until it has them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CatchUpReason {
-    /// The node has joined, or lost its disk, and may lack any record. It would refuse valid keys, and allows no changes.
+    /// The node has just joined the cluster or lost its disk, and may lack any replicated record. It would refuse valid API keys, and
+    /// allows no changes to records.
     Joined,
     /// The node was restarted, and lacks only the replicated records that have changed since, such as revocations. Changes are allowed.
     Restarted,
@@ -104,8 +105,8 @@ struct RecordState {
     smaller: BTreeSet<RecordId>,
     /// The latest edits of replicated records that lost against a concurrent edit and are not on disk yet.
     unwritten_lost: VecDeque<LostEdit>,
-    /// Edits of replicated records that lost a conflict and are no longer kept, but are still on the disk. Any beyond `LOST_MAX` are
-    /// removed at the next start.
+    /// Edits of replicated records that lost a conflict and were dropped from the list of such edits, but have yet to be deleted from the
+    /// disk. Any beyond `LOST_MAX` are removed at the next start.
     forgotten: VecDeque<LostEdit>,
     /// Since when another process has been using the file that stores the replicated records.
     in_use: Option<Instant>,
@@ -119,7 +120,7 @@ pub enum RecordWriteError {
     Refused(RecordRefusal),
     /// The disk failed.
     Disk(StoreError),
-    /// This node has not received all replicated records yet, so another node may have a different one of that name.
+    /// This node has not received all replicated records yet, so the change might clash with a record of the same name on another node.
     NotCaughtUp,
 }
 
@@ -399,8 +400,8 @@ impl ReplicatedRecords {
         look(&lock(&self.documents))
     }
 
-    /// Returns the changes to configuration documents that this node has not applied. A change for which `has` is true is not checked
-    /// again.
+    /// Returns the changes to configuration documents that this node has not applied. `has` says whether a change is applied, and one that
+    /// is will not be checked again.
     pub fn unfollowed_changes(&self, has: impl Fn(&ChangeRecord) -> bool) -> Vec<ChangeRecord> {
         let mut unfollowed = lock(&self.unfollowed);
         unfollowed.retain(|_, change| !has(change));

@@ -15,7 +15,8 @@ pub(crate) const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 pub struct AddedHeaders<'a> {
     /// The requested host in normal form. It replaces `Host`, which may spell it differently.
     pub host: Option<&'a HeaderValue>,
-    /// The caller's address and scheme, unless the headers have them already, as they do behind a trusted proxy.
+    /// The caller's address and scheme, for `X-Forwarded-For` and `X-Forwarded-Proto`. `None` if the request has these headers already, as
+    /// it does behind a trusted proxy.
     pub caller: Option<(&'a [u8], Scheme)>,
     /// The value of `X-Request-Id`, which replaces the caller's.
     pub request_id: &'a RequestId,
@@ -39,7 +40,7 @@ impl AddedHeaders<'_> {
         }
     }
 
-    /// Writes the added headers, except `Host`, as HTTP/1.1 header lines.
+    /// Writes the headers that shoal adds to a forwarded request, except `Host`, as HTTP/1.1 header lines.
     pub(crate) fn write_lines(&self, out: &mut Vec<u8>) {
         if let Some((address, scheme)) = self.caller {
             write_line(b"x-forwarded-for: ", address, out);

@@ -49,7 +49,7 @@ pub struct AmqpClient<'a> {
     tokens: Option<Arc<TokenKeeper>>,
 }
 
-/// Why a connection has ended, or why there was none.
+/// Why an AMQP connection has ended, or why it could not be opened.
 struct Ended {
     /// When the connection's link was attached, if it ever was.
     attached: Option<Instant>,
@@ -118,7 +118,7 @@ impl From<AmqpFailure> for Ended {
     }
 }
 
-/// Reads the certificates and keys that a queue names. Blocks.
+/// Checks that the TLS certificates and keys in an AMQP queue's settings can be loaded. Blocks.
 pub fn check_files(settings: &AmqpQueue, roots: &SystemRoots, world: &dyn World) -> Result<(), TlsError> {
     load_tls(settings, roots, world)?;
     let read: ReadFile<'_> = &|path| read_file(settings, world, path);

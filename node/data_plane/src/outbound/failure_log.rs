@@ -4,14 +4,14 @@
 
 use std::time::{Duration, Instant};
 
-/// The minimum time between two reports of the same kind of failure.
+/// The minimum time between two log lines about the same kind of failure of one server.
 const QUIET: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FailureKind {
-    /// The service is unreachable, or asks to be tried again later.
+    /// The server is unreachable, or asks for the request to be retried later.
     Unavailable,
-    /// The service answers that it will never accept what it was sent.
+    /// The server has refused the request permanently, so a retry would not help.
     Refuses,
 }
 
@@ -19,12 +19,13 @@ pub(crate) enum FailureKind {
 pub(crate) struct FailureLog {
     /// The failure that was last reported to operators. `None` after a recovery was reported.
     reported: Option<FailureKind>,
-    /// When each kind of failure was last reported.
+    /// When each `FailureKind` was last logged, indexed by the kind.
     reported_at: [Option<Instant>; 2],
 }
 
 impl FailureLog {
-    /// Records a failure, and returns whether to report it.
+    /// Records a failed request to a server, and returns whether to log it. It is logged only if its kind differs from that of the outage
+    /// being reported, and at most once per `QUIET` for each kind.
     pub(crate) fn failed(&mut self, kind: FailureKind, now: Instant) -> bool {
         let at = &mut self.reported_at[kind as usize];
         let is_due = self.reported != Some(kind) && at.is_none_or(|at| now.saturating_duration_since(at) >= QUIET);

@@ -88,16 +88,16 @@ impl HttpResponse {
     }
 }
 
-/// The step at which an exchange failed.
+/// Why an HTTP request that shoal sends on its own behalf has failed.
 #[derive(Debug)]
 pub enum HttpClientError {
     /// The URL is not one that [`fetch`] supports.
     Url(String),
-    /// Name resolution, TCP or TLS.
+    /// Name resolution, the TCP connection or the TLS handshake has failed.
     Connect(ConnectError),
     /// The request cannot be written for this protocol.
     Request(http::Error),
-    /// Sending the request, or reading the head of the response.
+    /// Sending the request, or reading the head of the response, has failed.
     Head(hyper::Error),
     Body(hyper::Error),
     /// The body is longer than [`BodyLimit::Whole`] allows.

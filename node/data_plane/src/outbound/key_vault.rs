@@ -29,7 +29,7 @@ use std::{
 /// How often the node checks whether a secret is due for a refresh.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The limit on attempts for which one read of a secret waits.
+/// The most times that one read of a Key Vault secret asks the vault before it gives up.
 const ATTEMPTS_MAX: usize = 3;
 
 /// The refresh interval of secrets while `[key_vault]` cannot be read.
@@ -37,8 +37,8 @@ const REFRESH_DEFAULT: Duration = Duration::from_secs(60);
 
 /// Fetches, caches and refreshes the Azure Key Vault secrets that this process uses.
 pub struct KeyVault {
-    /// The network, clock and disk for requests to vaults. This disk has only real files, so that nothing needed to reach a vault comes
-    /// from one.
+    /// The network, clock and disk for requests to Key Vault. This disk never takes a path for the address of a secret, so that no file
+    /// needed to reach a vault comes from a vault.
     world: RealWorld,
     environment: Arc<HashMap<String, String>>,
     secrets: Mutex<Secrets>,
@@ -83,7 +83,7 @@ impl KeyVault {
         }
     }
 
-    /// Asks for all secrets at once, for a reload that an operator has asked for.
+    /// Fetches all Key Vault secrets again now, for a reload that an operator has requested.
     pub async fn refresh_all(self: Arc<Self>, world: &dyn World) {
         lock(&self.secrets).make_all_due(self.world.now());
         offload(world, move || self.refresh()).await;

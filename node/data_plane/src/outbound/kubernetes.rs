@@ -72,12 +72,12 @@ pub enum ApiError {
     },
     Tls(TlsError),
     Http(HttpClientError),
-    /// The server has refused the request.
+    /// The Kubernetes API server has refused the request.
     Refused {
         status: StatusCode,
         message: String,
     },
-    /// The response is not what the API describes.
+    /// The response does not have the format that the Kubernetes API specifies.
     Invalid(String),
 }
 

@@ -67,8 +67,8 @@ end
 return answer
 ";
 
-/// The script that probes a Redis for queues. It fails on a replica, and not on a server without free memory, from which messages have to
-/// be taken. It replies as [`TAKE`].
+/// The Lua script that probes the Redis connection for queues. It fails on a replica, but succeeds on a server that is out of memory,
+/// because messages still have to be consumed from that. Its reply has the same form as that of [`TAKE`].
 static QUEUE_PROBE: LazyLock<Script> = LazyLock::new(|| Script::new("redis.call('DEL', KEYS[1]) return {1, 0}"));
 
 const UNEXPECTED_REPLY: &str = "its reply has an unexpected form";
@@ -77,7 +77,7 @@ const ENDED: &str = "the connection has ended";
 /// The number of late replies in a row after which a Redis connection is closed.
 const MISSES_MAX: u32 = 5;
 
-/// The longest message on standard error, in characters.
+/// The length, in characters, at which a log message about a Redis server is truncated.
 const MESSAGE_MAX: usize = 300;
 
 /// How long each step of connecting may take, and each command that no request waits for.
@@ -117,7 +117,7 @@ struct RedisConnection {
     link: MultiplexedConnection,
     /// The number of consecutive Redis replies that were late.
     misses: AtomicU32,
-    /// Why the connection was given up.
+    /// Why this Redis connection was abandoned as failed. Unset while it is in use.
     failure: OnceLock<String>,
     given_up: Notify,
 }
@@ -289,7 +289,7 @@ impl RedisStore {
         }
     }
 
-    /// Keeps one connection for as long as it lasts, and returns why it ended, or why there was none.
+    /// Opens one Redis connection and keeps it in use until it ends. `Ok` says why it ended, and `Err` why it could not be established.
     async fn run_connection(
         &self,
         sign_in: SignIn<'_>,
@@ -358,7 +358,7 @@ impl RedisStore {
 /// Why a Redis server cannot be used for rate limits.
 enum ServerFailure {
     Failed(String),
-    /// The server belongs to a Redis Cluster in which this other one has our keys.
+    /// A Redis Cluster has redirected to this other server, which holds shoal's keys.
     Moved(RedisServer),
 }
 
@@ -368,8 +368,8 @@ impl From<String> for ServerFailure {
     }
 }
 
-/// Builds a Redis key with the prefix in braces. A Redis Cluster places keys by the text in braces. It is the same in all of ours, because
-/// the script needs several keys on one server.
+/// Builds the Redis key `{prefix}:rest`. A Redis Cluster places keys by the text in braces (the hash tag). That is the same in all of
+/// shoal's keys, because a Lua script needs all of its keys on one server.
 fn redis_key(settings: &config::RedisConfig, rest: &str) -> String {
     format!("{{{}}}:{rest}", settings.prefix)
 }
@@ -387,7 +387,8 @@ fn redirect_target(to: &str, by: &RedisServer) -> Option<RedisServer> {
 }
 
 impl RedisConnection {
-    /// Counts a late Redis reply, and returns whether that makes `MISSES_MAX` in a row. Requests that were sent together count as one.
+    /// Counts a late Redis reply, and returns whether that makes `MISSES_MAX` in a row. `before` is the count at the time the request was
+    /// sent, so that requests that were sent together count as one.
     fn is_one_too_many(&self, before: u32) -> bool {
         self.misses.compare_exchange(before, before + 1, Relaxed, Relaxed).is_ok() && before + 1 == MISSES_MAX
     }
@@ -402,14 +403,14 @@ pub fn limiter_seed(settings: &config::RedisConfig) -> [u8; 16] {
     std::array::from_fn(|at| digest.as_ref()[at])
 }
 
-/// Writes one line to standard error.
+/// Logs a change in a Redis server's state as one line on standard error, truncated and without control characters.
 fn log_change(server: &RedisServer, what: &str) {
     // Part of it may be a text from Redis.
     let what: String = what.chars().take(MESSAGE_MAX).map(|char| if char.is_control() { ' ' } else { char }).collect();
     log::write_line(format_args!("redis {server}: {what}"));
 }
 
-/// Parses the reply of [`TAKE`] into a verdict for each of `count` keys. Returns `None` if it has another form.
+/// Parses the reply of the rate limit script [`TAKE`] into a verdict for each of `count` keys. Returns `None` if it has another form.
 fn parse_reply(reply: &[i64], count: usize) -> Option<Vec<RemoteVerdict>> {
     let read = |pair: &[i64]| match *pair {
         [granted @ (0 | 1), debt] if debt >= 0 => {

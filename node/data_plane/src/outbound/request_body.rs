@@ -30,7 +30,7 @@ use tokio::time::Sleep;
 /// How much of a body is kept for another attempt, in bytes. A longer body cannot be sent again.
 const KEPT_MAX: usize = 64 * 1024;
 
-/// The memory that each kept frame takes beside its bytes.
+/// The bytes of memory that each body frame in the retry buffer takes in addition to its data.
 const FRAME_OVERHEAD: usize = 64;
 
 /// How long the caller may be waited for before the listener's `body_rate_min` applies.
@@ -39,13 +39,13 @@ const RATE_GRACE: Duration = Duration::from_secs(10);
 /// The shortest time between two checks of whether a paused body may still pause.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How many times gRPC messages are made of one frame before other tasks get their turn. Few compressed bytes can be much work.
+/// How many batches of gRPC messages are translated from one body frame before the task yields. A few compressed bytes can be much work.
 const BATCHES_MAX: u8 = 2;
 
 /// The request body that one attempt sends.
 pub(crate) enum UploadBody {
     Empty,
-    /// Sent once. This is the only copy.
+    /// A request body that is not buffered for retries, so it can be sent only once.
     Once(Box<LimitedUpload>),
     /// A request body that is sent again with each retry, while the buffer still has all of it.
     Replayable {
@@ -80,7 +80,7 @@ pub(crate) enum UploadFailure {
     Refused,
 }
 
-/// The value of `end_code` when the whole body has come.
+/// The value of `UploadStatus::end_code` once the whole request body has arrived from the caller.
 const COMPLETE: u8 = u8::MAX;
 
 impl UploadStatus {
@@ -171,7 +171,7 @@ impl fmt::Display for UploadError {
 
 impl Error for UploadError {}
 
-/// The limits of one body.
+/// The limits on a request body: its size, its idle timeout and its minimum transfer rate.
 #[derive(Clone, Copy)]
 pub(crate) struct UploadLimits {
     /// The limit on the body's size in bytes; `u64::MAX` means unlimited.
@@ -180,13 +180,14 @@ pub(crate) struct UploadLimits {
     pub(crate) rate_min: u64,
 }
 
-/// The caller's body within its limits. Only time spent waiting for the caller counts against it.
+/// The caller's request body, with limits on its size, pauses and transfer rate. Only time spent waiting for the caller counts towards the
+/// time limits.
 pub(crate) struct LimitedUpload {
     incoming: IncomingBody,
     limits: UploadLimits,
     status: Arc<UploadStatus>,
     world: Arc<dyn World>,
-    /// A frame that was read and counted, and could not be sent.
+    /// Body data that was read from the caller and counted, but could not be sent to the endpoint, and is kept for another attempt.
     unsent: Bytes,
     waiting_since: Option<Instant>,
     waited: Duration,
@@ -372,7 +373,7 @@ impl LimitedUpload {
 }
 
 impl Translation {
-    /// Takes the next frame of the body, or its end.
+    /// Passes the next frame of the request body to the gRPC translation. Trailers or `None` end the body.
     fn take(&mut self, frame: Option<Frame<Bytes>>) {
         match frame.map(Frame::into_data) {
             Some(Ok(data)) => self.messages.push(data),
@@ -406,7 +407,7 @@ impl ReplayBuffer {
         Arc::new(Self { length, state: Mutex::new(state) })
     }
 
-    /// A body that has come as a whole. It is kept whatever its length.
+    /// Creates a retry buffer for a request body that is already complete in memory. It is kept for retries whatever its length.
     pub(crate) fn whole(body: Bytes) -> Arc<Self> {
         let length = SizeHint::with_exact(body.len() as u64);
         let state = ReplayState { rest: None, size: body.len(), frames: VecDeque::from([body]), lost: 0, trailers: None };
@@ -418,7 +419,7 @@ impl ReplayBuffer {
         self.lock().rest.take()
     }
 
-    /// Shows a watcher the request body. To be called before any attempt has read the body.
+    /// Adds an observer that sees the request body. Must be called before any upstream attempt has read the body.
     pub(crate) fn show_to(&self, mut watcher: Box<dyn BodyWatcher>) {
         let mut state = self.lock();
         match &mut state.rest {
@@ -487,7 +488,7 @@ impl UploadBody {
         if let Self::Once(limited) = self { Some(limited) } else { None }
     }
 
-    /// Takes back a frame that was read and could not be sent.
+    /// Puts back a piece of the request body that was read but could not be sent, so that the next read returns it again.
     pub(crate) fn restore_piece(&mut self, piece: Bytes) {
         match self {
             Self::Empty => {}

@@ -89,7 +89,7 @@ impl Upstreams {
         Self { events, ..Self::default() }
     }
 
-    /// Whether the service's endpoints in this region are used only after those of other regions at the same distance.
+    /// Whether the service is reported as unhealthy in this region. Its endpoints there then rank after those of other remote regions.
     pub(crate) fn is_region_unhealthy(&self, service: &ServiceConfig, region: Option<&Arc<str>>) -> bool {
         region
             .is_some_and(|region| self.unhealthy_regions.load().get(service.name.as_str()).is_some_and(|regions| regions.contains(region)))

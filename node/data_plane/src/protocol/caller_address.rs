@@ -23,7 +23,7 @@ pub(crate) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forw
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 pub(crate) const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
-/// The most proxies of a chain that are followed.
+/// The most entries of `X-Forwarded-For` or `Forwarded` that are examined to find the caller's address.
 const HOPS_MAX: usize = 20;
 
 /// What the connection says about its peer.
@@ -65,7 +65,7 @@ impl Scheme {
     }
 }
 
-/// Where a request comes from, by the connection and by trusted proxies.
+/// The address, scheme and host of a request's caller, taken from the connection and from the forwarded headers of trusted proxies.
 #[derive(Clone, Debug)]
 pub struct RequestOrigin {
     /// The caller's address. An IPv4 address is never in its IPv6-mapped form.
@@ -80,18 +80,19 @@ pub struct RequestOrigin {
     chain: ForwardedChain,
 }
 
-/// The header that lists the addresses between the caller and shoal, and how many of them are believed.
+/// Which header lists the addresses between the caller and shoal, and how many of its last entries trusted proxies have written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ForwardedChain {
     None,
     XForwardedFor(usize),
     Forwarded(usize),
-    /// The caller's address came from a header listed in `client_ip_headers`. No other address of the chain is kept.
+    /// The caller's address came from a header listed in `client_ip_headers`. No addresses from `X-Forwarded-For` or `Forwarded` are kept.
     Named,
 }
 
 impl RequestOrigin {
-    /// Walks the chain of addresses from the connection's peer on. Headers are read only if the peer is trusted.
+    /// Finds the caller of a request by following the forwarded addresses back from the connection's peer to the first untrusted one.
+    /// Headers are read only if the peer is a trusted proxy.
     pub fn determine(connected: ConnectionFacts, headers: &HeaderMap, trusted: &[IpNet]) -> Self {
         let hop = connected.proxied.unwrap_or(connected.peer).to_canonical();
         let scheme = if connected.tls { Scheme::Https } else { Scheme::Http };
@@ -161,7 +162,8 @@ impl RequestOrigin {
         self.hop_trusted
     }
 
-    /// Rewrites the forwarded headers for the endpoint, so that they say only what is believed. `host` is the request's own `Host`.
+    /// Rewrites `X-Forwarded-*`, `Forwarded` and `X-Real-IP` for the endpoint, so that they contain only what shoal has seen itself or
+    /// trusted proxies have reported. `host` is the request's own `Host`.
     pub fn write_headers(&self, headers: &mut HeaderMap, host: Option<&HeaderValue>) {
         let chain = self.trusted_chain(headers);
         let has_forwarded = headers.contains_key(FORWARDED);
@@ -187,7 +189,7 @@ impl RequestOrigin {
         }
     }
 
-    /// The believed part of the chain, farthest address first.
+    /// Returns the forwarded addresses that trusted proxies have reported, the farthest from shoal (the caller's) first.
     fn trusted_chain(&self, headers: &HeaderMap) -> SmallVec<[IpAddr; 4]> {
         let mut chain = SmallVec::new();
         match self.chain {
@@ -241,7 +243,7 @@ pub(crate) fn address_text(address: IpAddr) -> AddressText {
     text
 }
 
-/// Writes the value of `X-Forwarded-For` in a buffer of `N` bytes. Each address takes at most 48.
+/// Builds the value of `X-Forwarded-For` from `far` followed by `near`, in a buffer of `N` bytes. Each address takes at most 48 bytes.
 fn list<const N: usize>(far: &[IpAddr], near: IpAddr) -> HeaderValue {
     let mut text = HeaderText::<N>::new();
     for address in far.iter().chain([&near]) {

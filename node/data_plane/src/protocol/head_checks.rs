@@ -36,7 +36,7 @@ use http::{
 };
 use std::{error::Error, fmt};
 
-/// Why a head is refused. The status is 400 unless a variant names another.
+/// Why a request head is refused. The response's status is 400 unless a variant names another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RequestHeadError {
     /// The method is CONNECT, and such tunnels are not supported: 501.
@@ -58,7 +58,7 @@ pub enum RequestHeadError {
     /// `Host` and the target's authority differ.
     HostDiffers,
     Host(TargetError),
-    /// The encoding is not exactly one `chunked`, or the version is HTTP/1.0.
+    /// `Transfer-Encoding` is not exactly one `chunked`, or is used in an HTTP/1.0 request.
     TransferEncoding,
     /// Both `Content-Length` and `Transfer-Encoding`.
     BothLengths,
@@ -74,7 +74,7 @@ pub enum RequestHeadError {
     Underscore,
     /// A header name contains an invalid byte.
     Name,
-    /// White space around a value, which HTTP/2 does not trim.
+    /// A header value begins or ends with white space, which HTTP/2 does not trim.
     Value,
 }
 

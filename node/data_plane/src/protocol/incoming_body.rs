@@ -19,7 +19,8 @@ use std::{
 
 pub enum IncomingBody {
     Empty,
-    /// A body that was read completely for its signature or for a processor, and has not been forwarded.
+    /// A request body that was read completely into memory, such as to check its signature or for an external processor, and has not been
+    /// forwarded.
     Whole(Bytes),
     /// A body that the node writes itself, piece by piece, and ends by dropping the sender.
     Own(tokio::sync::mpsc::UnboundedReceiver<Bytes>),
@@ -33,7 +34,8 @@ pub enum IncomingBody {
     },
 }
 
-/// What an HTTP/2 connection has seen of trailers. The codec drops pseudo-header fields in them without an error.
+/// Asks an HTTP/2 connection whether a request's trailers were malformed. This is needed because the codec drops pseudo-header fields in
+/// trailers without an error.
 pub trait TrailerCheck: Send + Sync {
     /// Whether the trailers of a stream make its request malformed.
     fn is_malformed(&self, stream: u32) -> bool;

@@ -44,8 +44,8 @@ pub(crate) fn is_plain(text: &[u8]) -> bool {
     words.iter().all(|word| is_plain_word(u64::from_ne_bytes(*word))) && rest.iter().all(|byte| PLAIN[usize::from(*byte)])
 }
 
-/// Whether none of eight bytes needs a JSON escape. Each term sets the high bit of the bytes of one kind. Only such a byte causes a carry
-/// into the next one.
+/// Whether none of the eight bytes in `word` needs a JSON escape. Each part of the expression sets the high bit of the bytes of one kind,
+/// such as quotes. Only such a byte carries into its neighbour, so carries do not change the result.
 fn is_plain_word(word: u64) -> bool {
     let each = |byte: u8| u64::from_ne_bytes([byte; 8]);
     let equal_to = |byte: u8| (word ^ each(byte)).wrapping_sub(each(1));

@@ -12,25 +12,26 @@ use std::{error::Error, fmt, io, sync::LazyLock};
 pub(crate) enum BodyLength {
     Known(u64),
     Chunked,
-    /// The connection has become a tunnel: there are no more messages.
+    /// The connection has become a tunnel, so no further HTTP requests follow on it.
     Tunnel,
 }
 
-/// The part of a message that the next byte belongs to.
+/// Splits the bytes of an HTTP/1 connection into requests. The variant says which part of a request the next byte belongs to.
 #[derive(Debug, Default)]
 pub(crate) enum MessageSplitter {
     /// Before a request line. Empty lines may come first.
     #[default]
     Between,
     Head(LineEnd),
-    /// hyper has a complete head and has not reported the body's length yet.
+    /// hyper has received a complete request head, and has not reported the body's length yet.
     Complete,
     Body(u64),
     Chunks(ChunkScanner),
     Tunnel,
 }
 
-/// The last bytes of an incomplete head, if they may be the beginning of an empty line.
+/// The line-ending bytes at the end of an incomplete request head. They are remembered to detect the empty line that ends the head, even if
+/// it is split between two reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LineEnd {
     None,
@@ -93,12 +94,12 @@ impl MessageSplitter {
         };
     }
 
-    /// Whether the next byte may be the first of a request line.
+    /// Whether the connection is between two requests, so that the next byte may be the first of a request line.
     pub(crate) fn is_between(&self) -> bool {
         matches!(self, Self::Between)
     }
 
-    /// Whether a head has begun that hyper has not parsed yet.
+    /// Whether bytes of a request head have arrived, and hyper has not parsed that head yet.
     pub(crate) fn is_in_head(&self) -> bool {
         matches!(self, Self::Head(_) | Self::Complete)
     }
@@ -178,7 +179,7 @@ enum ChunkPart {
     #[default]
     Begin,
     Size,
-    /// White space after a size.
+    /// In the white space after a chunk size.
     Space,
     Extension,
     SizeLf,
@@ -193,7 +194,7 @@ enum ChunkPart {
 }
 
 impl ChunkScanner {
-    /// Returns the end of the body, if it is in these bytes.
+    /// Scans the next bytes of a chunked body. Returns the offset just after the body's end, if that is in `bytes`.
     fn end(&mut self, bytes: &[u8]) -> Result<Option<usize>, MalformedMessage> {
         let mut at = 0;
         while at < bytes.len() {

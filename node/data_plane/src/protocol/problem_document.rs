@@ -16,7 +16,7 @@ pub struct ProblemDocument<'a> {
     pub status: StatusCode,
     /// The error code, which `shoal error CODE` explains.
     pub code: &'a str,
-    /// The `type`: IANA's where one is registered, `/errors/CODE` otherwise.
+    /// The problem's `type` URI (RFC 9457): IANA's where one is registered, `/errors/CODE` otherwise.
     pub kind: &'a str,
     /// A summary of the error, the same for every problem with this code.
     pub title: &'a str,
@@ -24,7 +24,7 @@ pub struct ProblemDocument<'a> {
     pub detail: Option<&'a str>,
     pub request_id: &'a str,
     pub trace_id: Option<&'a str>,
-    /// Members of this kind of problem, such as `retry_after_s`.
+    /// The extension members (RFC 9457) that this kind of error adds to the JSON object, such as `retry_after_s`.
     pub extra: &'a [(&'a str, ProblemValue<'a>)],
 }
 

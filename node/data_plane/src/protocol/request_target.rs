@@ -29,7 +29,7 @@ use std::{borrow::Cow, error::Error, fmt};
 /// A path in normal form: begins with a slash, is ASCII, and normalises to itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NormalPath<'a> {
-    /// Borrowed if the request's path was in normal form.
+    /// The normalised path. It is borrowed if the request's path was already in normal form.
     pub text: Cow<'a, str>,
     /// The path for matching, with needless escapes such as `%3A` for `:` decoded. `None` if the path has no such escapes.
     pub unescaped: Option<Box<str>>,
@@ -87,9 +87,9 @@ pub enum TargetError {
     /// A template names a capture that the route's path does not have.
     Capture,
     HostEmpty,
-    /// More than 255 bytes.
+    /// The host is longer than 255 bytes.
     HostLength,
-    /// Neither a name nor an address.
+    /// The host is neither a valid DNS name nor an IP address.
     HostName,
     Userinfo,
     Port,

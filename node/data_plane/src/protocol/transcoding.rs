@@ -53,7 +53,7 @@ use method_table::{MethodTable, NotFound};
 use std::{collections::HashMap, fmt, sync::Arc};
 use url_fields::UrlFields;
 
-/// How many times `message_max` a message may be as JSON, in which each value has a name.
+/// A gRPC message's JSON form may be this many times `message_max`, because JSON adds a name to each value.
 const JSON_GROWTH_MAX: usize = 8;
 
 /// Translates HTTP requests into calls of a service's gRPC methods, by the HTTP bindings in its protobuf definitions.
@@ -82,7 +82,7 @@ pub enum CallRefusal {
     Path,
     /// The path allows only these HTTP methods.
     Method(Vec<Method>),
-    /// The method does not take what was sent. The text says why, and where.
+    /// The request's content is not valid for the gRPC method. The text says why, and where.
     Content(String),
     /// A message is larger than `message_max`.
     TooLarge,
@@ -177,9 +177,9 @@ impl Transcoder {
         Ok(self.call(binding, captured))
     }
 
-    /// Returns the target with the path segments that are bound to message fields replaced by values from `wanted`, or `None` if it gives
-    /// none. `wanted` gets the names that lead to a field in the body, and returns `Some(None)` for a field that has to be replaced and has
-    /// no value.
+    /// Overrides the path segments that are bound to gRPC message fields with values from `wanted`, and returns the new target, or `None`
+    /// if nothing changes. `wanted` gets a field's path within the body, as a list of names. It returns `None` to keep the segment, and
+    /// `Some(None)`, which is an error, if the field has to be replaced but has no value.
     pub(crate) fn with_fields(
         &self,
         method: &Method,
@@ -220,7 +220,7 @@ fn without_panic(prepare: impl FnOnce() -> Result<Transcoder, DefinitionError>) 
 #[derive(Clone)]
 pub(crate) struct GrpcCall {
     binding: Arc<Binding>,
-    /// The values of the binding's captures.
+    /// The values of the path template's variables, taken from the request's path.
     captured: Vec<String>,
     /// The query parameters that the route itself uses. They need not be fields of the gRPC message.
     route_parameters: Vec<Arc<str>>,
@@ -268,7 +268,7 @@ impl GrpcCall {
         Ok(framed.into())
     }
 
-    /// Appends one message as gRPC sends it.
+    /// Translates `body` and the fields from the URL into one length-prefixed gRPC message, and appends it to `to`.
     fn append_message(
         &self,
         body: &[u8],

@@ -19,7 +19,8 @@ pub(crate) struct BrokerLink {
     pub(crate) changed: Notify,
 }
 
-/// A message that waits to be sent to the broker. Dropping `reply` says that the message may have been stored.
+/// A message that waits to be sent to the broker. If `reply` is dropped without a result, the message counts as unconfirmed: it may or may
+/// not have been stored.
 pub(crate) struct Outgoing {
     pub(crate) message: BrokerMessage,
     pub(crate) reply: oneshot::Sender<Result<(), QueueRefusal>>,
@@ -30,11 +31,11 @@ pub(crate) struct Inbox {
     /// How many more messages to request from the broker for delivery.
     pub(crate) wanted: usize,
     pub(crate) arrived: Vec<(Position, BrokerMessage)>,
-    /// The settled messages, each with its failure if it is a dead letter.
+    /// The messages whose delivery has ended, to be reported to the broker. Each has the reason for its failure if it is a dead letter.
     settled: Vec<(Position, Option<String>)>,
     /// The queue position that the next message from the broker gets. Its `file` field holds the number of the broker connection.
     next: Position,
-    /// The number of settled messages of which the broker has not been told yet.
+    /// The number of messages whose delivery has ended, but which have not been reported to the broker yet.
     unsent: usize,
 }
 
@@ -68,7 +69,7 @@ impl Inbox {
         at
     }
 
-    /// Takes the settled messages. The connection calls [`Self::sent`] once it has reported them to the broker.
+    /// Takes the messages whose delivery has ended. The connection calls [`Self::sent`] once it has reported them to the broker.
     pub(crate) fn take_settled(&mut self) -> Vec<(Position, Option<String>)> {
         std::mem::take(&mut self.settled)
     }
@@ -81,7 +82,7 @@ impl Inbox {
         self.unsent > 0
     }
 
-    /// Forgets all messages that have arrived. The broker redelivers those that are not settled there.
+    /// Forgets all messages received from the broker. The broker redelivers those whose outcome it has not been told.
     pub(crate) fn give_all_back(&mut self) {
         *self = Self { wanted: self.wanted, next: Position { file: self.next.file + 1, offset: 0 }, ..Self::default() };
     }

@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, num::NonZeroU64, time::SystemTime};
 
 const METHOD: &str = "http.method";
 const TARGET: &str = "http.target";
-/// The prefix of a property that holds an HTTP header. The header's values are on one line each.
+/// The name prefix of a broker message's property that holds an HTTP header. Several values of the header are separated by line feeds.
 const HEADER: &str = "http.header.";
 const RAW_QUERY: &str = "http.raw_query";
 const AFFINITY: &str = "shoal.affinity";
@@ -25,7 +25,8 @@ const SIGNATURE: &str = "shoal.signature";
 /// The length limit of a message's ordering group: the longest session id that Azure Service Bus accepts.
 const GROUP_LENGTH_MAX: usize = 128;
 
-/// Headers that are not delivered, because they describe a connection or the framing of a body, and a delivery has its own.
+/// Headers that are dropped when a broker message is delivered as a request, because they describe a connection or the framing of a body,
+/// and the new request has its own.
 const NOT_DELIVERED: [&str; 9] =
     ["connection", "content-length", "expect", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"];
 
@@ -65,8 +66,8 @@ impl SigningKeys {
 }
 
 impl BrokerMessage {
-    /// Converts a stored request into a signed broker message. `group` is the value of the route's key. One that a broker may refuse is
-    /// replaced by its hash.
+    /// Converts a stored request into a signed broker message. `group` is the value of the key by which the route orders messages. If a
+    /// broker might refuse that value for its length or its characters, its hash is used instead.
     pub(crate) fn of(message: Message, group: Option<&[u8]>, keys: &SigningKeys) -> Self {
         let Message { envelope, method, target, raw_query, headers, body, failure: _ } = message;
         let texts = [
@@ -91,7 +92,8 @@ impl BrokerMessage {
         made
     }
 
-    /// Parses the message's id. An id made by shoal may be followed by a hyphen and more. Ids of other programs are hashed.
+    /// Converts the broker message's id to a `MessageId`. shoal's own ids are 32 hexadecimal digits, and a suffix after a hyphen is
+    /// ignored. Ids from other programs are hashed.
     pub(crate) fn message_id(&self) -> MessageId {
         let own = self.id.split('-').next().filter(|start| start.len() == 32).and_then(|start| u128::from_str_radix(start, 16).ok());
         let hash = || digest::digest(&digest::SHA256, self.id.as_bytes());

@@ -24,7 +24,7 @@ use std::{
     sync::Arc,
 };
 
-/// The extension of the file that is locked while a node has the queue, and by which queues are found.
+/// The extension of a queue's lock file, which is locked while a node has the queue open. Queues on disk are found by these files.
 pub(super) const LOCK: &str = "queue";
 
 const OWNER: &str = "owner";
@@ -36,13 +36,15 @@ const STREAM: &str = "redis";
 
 const FILE_SIZE_MAX: u64 = 16 << 20;
 
-/// How many of a queue's files are kept although their messages are finished, so that their ids still reveal repeated requests.
+/// How many of a queue's files are kept although all their messages are finished, so that the message ids in them still detect duplicate
+/// requests.
 const FILES_KEPT: usize = 2;
 
 /// The number and size of the files for the delivery states of queued requests. Together they hold more states than a node remembers.
 const STATE_FILES: (usize, u64) = (16, 512 << 10);
 
-/// The most bytes that compaction copies. A full queue copies its waiting messages into new files if they take at most an eighth of it.
+/// The most bytes that compaction copies. A full queue copies its waiting messages into new files if they take at most an eighth of the
+/// queue's size.
 const COPIED_BYTES_MAX: u64 = 64 << 20;
 
 /// The most dead letters that may wait for room on the disk.
@@ -103,7 +105,7 @@ pub enum QueueRefusal {
     /// A different request has the same message id.
     IdTaken,
     Full,
-    /// The files cannot be opened or written, the broker is down or busy, or too much waits for either.
+    /// The queue's files cannot be opened or written, its broker is down or busy, or too many messages are already waiting to be stored.
     Unavailable,
     /// Storing was not confirmed, but the message may have been stored.
     Unconfirmed,
@@ -117,7 +119,7 @@ pub enum QueueRefusal {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Progress {
     Finished,
-    /// The message's record cannot be read any more.
+    /// The queued message can no longer be read from its file.
     Lost,
     FailedAttempts(u8),
 }
@@ -185,7 +187,7 @@ impl QueueFiles {
         self.waiting.bytes + self.dead.bytes
     }
 
-    /// Stores messages with one sync. `size` bounds all files together.
+    /// Appends messages to the queue with one disk sync, and returns a result for each. `size` limits the total bytes of the queue's files.
     pub(super) fn store(&mut self, messages: &[NewMessage], size: u64) -> Vec<Result<Stored, QueueRefusal>> {
         self.file_size = (size / 16).min(FILE_SIZE_MAX);
         let length = |message: &NewMessage| (RECORD_HEAD + message.encoded.len()) as u64;
@@ -350,7 +352,7 @@ impl QueueFiles {
         self.waiting.read_one(self.moves.current(at))
     }
 
-    /// Makes a waiting message a dead letter, also in a full queue. On a full disk, that happens once there is room.
+    /// Turns a waiting message into a dead letter, even if the queue is full. If the disk is full, that is put off until there is room.
     pub(crate) fn bury(&mut self, at: Position, letter: Message) -> io::Result<()> {
         if self.still_held(at).is_none() {
             return Ok(());
@@ -420,7 +422,7 @@ impl QueueFiles {
         has_lost
     }
 
-    /// Writes the message counters, and then frees the disk space of the records that they no longer count.
+    /// Writes the queue's message counters to disk, and then truncates or deletes the files whose records are no longer counted.
     pub(super) fn settle(&mut self) {
         self.states.losses.clear();
         let is_synced = self.book_losses() || self.waiting.has_spare() || self.dead.has_spare();

@@ -30,7 +30,7 @@ struct Job {
     error: watch::Receiver<Option<String>>,
 }
 
-/// How many messages a job has dealt with.
+/// How many messages a queue's background job, such as a replay of dead letters, has handled so far.
 #[derive(Clone, Default)]
 pub struct JobCount(Arc<AtomicU64>);
 

@@ -69,13 +69,14 @@ pub(super) struct MessageLog {
     /// The number of the queue's log file that new messages are appended to.
     growing: Option<u64>,
     last_number: u64,
-    /// The file number at which the next check for missing files begins.
+    /// The number of the log file at which the next check for deleted or truncated files begins.
     unchecked: u64,
     pub(super) counts: RecordCounts,
     pub(super) bytes: u64,
     /// Whether `append` waits until the messages are synced to disk.
     pub(super) is_synced: bool,
-    /// The messages that delivery has read and not finished. It may have them in memory, so they are not lost with their file.
+    /// The positions of the messages that the delivery task has read and not finished. It may have them in memory, so they do not count as
+    /// lost if their file is.
     pub(super) held: BTreeSet<Position>,
     pub(super) losses: Vec<Loss>,
     /// The log files that have yet to be truncated or deleted: each file's number, and the bytes that this frees.
@@ -120,7 +121,7 @@ impl MessageLog {
         Ok((log, damage))
     }
 
-    /// Adds an existing file to the log. Returns a description of its damage, if any.
+    /// Adds a queue file from an earlier run to the log, and calls `seen` for its messages. Returns a description of its damage, if any.
     fn adopt(&mut self, number: u64, seen: &mut impl FnMut(u64, &[u8])) -> io::Result<Option<String>> {
         let skipped = |bytes: u64| (bytes > 0).then(|| format!("{bytes} bytes are skipped: a write that was not confirmed, or damage"));
         let file = self.file(number)?;
@@ -168,8 +169,8 @@ impl MessageLog {
         Ok(file)
     }
 
-    /// Replaces the metadata of one queue file, and updates the totals over all files of the log. `before` and `length` are what the totals
-    /// included for it.
+    /// Replaces the metadata of one queue file, and updates the totals over all files of the log. `before` and `length` are the file's
+    /// previous record counts and length, which are subtracted from the totals.
     fn set_file(&mut self, number: u64, file: LogFile, (before, length): (RecordCounts, u64)) {
         self.counts.records = self.counts.records - before.records + file.counts.records;
         self.counts.waiting = self.counts.waiting - before.waiting + file.counts.waiting;
@@ -216,8 +217,8 @@ impl MessageLog {
         numbers.into_iter().try_for_each(|number| if self.is_in_place(number)? { Ok(()) } else { self.recount(number) })
     }
 
-    /// Releases the queued messages that the delivery task had read before it restarted, and recounts those of their files that are
-    /// damaged.
+    /// After the delivery task has restarted, stops treating the messages that it had read as held in memory, and recounts those of their
+    /// files that are damaged.
     pub(super) fn release_held(&mut self) -> io::Result<()> {
         let numbers: BTreeSet<u64> = std::mem::take(&mut self.held).into_iter().map(|at| at.file).collect();
         let damaged: Vec<u64> =

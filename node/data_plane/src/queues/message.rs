@@ -55,7 +55,7 @@ impl fmt::Display for MessageId {
 }
 
 impl Envelope {
-    /// Reads the envelope from the start of an encoded message, and advances `bytes`.
+    /// Parses a queued message's metadata (its envelope) from the start of the encoded message, and advances `bytes` past it.
     pub(super) fn read(bytes: &mut &[u8]) -> Option<Self> {
         Some(Self {
             id: MessageId(bytes.try_get_u128_le().ok()?),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(super) struct Moves {
-    /// The position up to which delivery has read the queue.
+    /// The position up to which the delivery task has read the queue.
     pub(super) read_up_to: Position,
     copies: BTreeMap<Position, Position>,
     originals: BTreeMap<Position, Position>,

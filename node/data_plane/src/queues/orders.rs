@@ -22,8 +22,8 @@ pub struct QueueOrder {
     pub action: QueueAction,
     /// The hexadecimal id of the one message that the command applies to, if it is limited to one.
     pub id: Option<String>,
-    /// The id of a background job. With it, the reply may say `running` after a while. Repeating the command then asks for the result and
-    /// starts nothing.
+    /// The id under which the command runs as a background job. If set, the reply may say `running` instead of waiting for the end.
+    /// Repeating the command with the same id then asks for the result and starts nothing.
     pub job: Option<u64>,
 }
 
@@ -50,7 +50,8 @@ pub enum QueueAction {
     Forget(String),
     /// Asks how many of the queue's messages are on the node's disk.
     Count,
-    /// Asks for the delivery state of a queued request, and whether its status id (ticket) and its caller have this hash.
+    /// Asks for the delivery state of a queued request, and whether the node knows the given hash (hexadecimal) of its status id and its
+    /// caller.
     State(String),
 }
 

@@ -60,7 +60,7 @@ pub struct Queue {
     pub jobs: Jobs,
 }
 
-/// The messages that wait for the next write.
+/// The messages that wait for the queue's next write to disk.
 #[derive(Default)]
 struct Pending {
     messages: Vec<(NewMessage, Reply)>,
@@ -96,7 +96,8 @@ pub struct QueueStatus {
     /// The position after the last message in the queue.
     pub(crate) end: Position,
     pub delivery: DeliveryStatus,
-    /// Set while the queue is stored in a broker. The counts above then describe messages left over from a disk queue of the same name.
+    /// Set while the queue is stored in a broker. This struct's own counts then describe messages left over from a disk queue of the same
+    /// name.
     pub broker: Option<BrokerStatus>,
     /// Set when the node shuts down. No further deliveries of queued messages begin then.
     pub is_stopped: bool,
@@ -165,13 +166,13 @@ impl Queue {
         lock(&self.states)
     }
 
-    /// Sets the state of a request for its status page. The state is saved before anything else is next written.
+    /// Sets the delivery state of a queued request, which its caller can poll. The state is saved to disk ahead of the queue's next write.
     pub(crate) fn set_state(&self, key: u128, state: RequestState) {
         self.states().set(key, state, self.has_files());
         self.has_pending.notify_one();
     }
 
-    /// Returns once the broker for AMQP has confirmed the message.
+    /// Sends a message to the queue's AMQP broker, and returns once the broker has confirmed it.
     pub(crate) async fn send(&self, message: BrokerMessage) -> Result<Stored, QueueRefusal> {
         let (reply, replied) = oneshot::channel();
         let is_down = self.status().broker.is_some_and(|broker| broker.cannot_send);
@@ -189,7 +190,8 @@ impl Queue {
         lock(&self.pending)
     }
 
-    /// Makes the configuration document of `config` the owner of the queue's files. Returns `false` if they have messages of another one.
+    /// Makes the configuration document that defines the queue the owner of its files. Returns `false` if they hold messages of another
+    /// document.
     pub(crate) async fn claim(self: &Arc<Self>, config: &QueueConfig) -> io::Result<bool> {
         let Some(document) = self.status().claimant(config).map(String::from) else { return Ok(true) };
         self.with_files(move |files| files.claim(&document)).await

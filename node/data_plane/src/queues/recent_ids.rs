@@ -29,7 +29,7 @@ impl RecentIds {
         }
     }
 
-    /// The fingerprint of the earlier message with this id.
+    /// Returns the fingerprint (request checksum) of a recently queued message with this id, if there is one.
     pub(super) fn find(&mut self, id: MessageId, wall: SystemTime) -> Option<NonZeroU32> {
         while self.order.front().is_some_and(|(_, stored)| wall.duration_since(*stored).is_ok_and(|age| age > KEPT_FOR)) {
             self.forget_oldest();

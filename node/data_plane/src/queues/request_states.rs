@@ -12,7 +12,7 @@ const ENTRIES_MAX: usize = 200_000;
 /// A queued request's delivery state on disk: its lookup key in 16 bytes, the kind of state in one, and the HTTP status in two.
 pub(super) type StateRecord = [u8; 19];
 
-/// The state of a queued request. A greater state supersedes a lesser one.
+/// The delivery state of a queued request. Variants are in order of precedence: a later one supersedes an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "state", content = "status")]
 pub(crate) enum RequestState {

@@ -28,17 +28,20 @@ const READY_MIN: usize = 256;
 /// The most bytes of messages that are kept in memory. Other messages are read again when their turn comes.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
-/// Limits on a broker's messages: how many a node holds beyond `at_once`, their total bytes, and how many it requests at once.
+/// The most messages from a broker that a node holds in addition to the `at_once` that it may deliver concurrently. The next two constants
+/// limit their total bytes, and how many are requested at once.
 const HELD_MAX: usize = 1_000;
 const HELD_BYTES_MAX: usize = 32 << 20;
 const ASKED_MAX: usize = 100;
 
-/// During an outage, a node takes this many messages beyond `at_once`, to try whether the service refuses them too.
+/// While a service is down, a node takes up to this many messages from the broker beyond its delivery concurrency (`at_once`), to test
+/// whether the service refuses them too.
 const TRIALS_MAX: usize = 10;
 
 const RETRY_MAX: Duration = Duration::from_secs(3_600);
 
-/// The time between the trials during an outage, and the most that `Retry-After` makes of it.
+/// The shortest time between trial deliveries while a service is down. The backoff grows to `HOLD_MAX`, and a `Retry-After` is followed up
+/// to `RETRY_AFTER_MAX`.
 const HOLD_MIN: Duration = Duration::from_millis(250);
 const HOLD_MAX: Duration = Duration::from_secs(10);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
@@ -48,13 +51,14 @@ pub(crate) struct Entry {
     pub(crate) at: Position,
     pub(crate) envelope: Envelope,
     pub(crate) failed_attempts: u8,
-    /// How often the message was postponed in a row.
+    /// How many deliveries of this message in a row were postponed because the service accepted no messages.
     postponed: u32,
-    /// The number of finished deliveries at the time when this message was last postponed.
+    /// How many deliveries the queue had finished when this message was last postponed. It shows whether the service has accepted other
+    /// messages since.
     finished_before: u64,
     /// The length of the message, in bytes.
     pub(crate) length: usize,
-    /// The encoded message. `None` if it has to be read from disk.
+    /// The encoded queued message, if it is kept in memory. `None` if it has to be read from disk.
     pub(crate) message: Option<Bytes>,
     /// Whether the message came from a broker. Such a message cannot be read again.
     pub(crate) is_of_broker: bool,
@@ -64,13 +68,14 @@ pub(crate) struct Entry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
     Finished,
-    /// The message's end is already recorded: it is a dead letter, or back in its broker.
+    /// The message needs no further handling, because it is already a dead letter, or back in its broker.
     Gone,
-    /// The message's record cannot be read any more.
+    /// The queued message can no longer be read from its file.
     Lost,
     /// The delivery has failed and used up an attempt.
     Failed,
-    /// The service accepts no messages now. Holds its `Retry-After`.
+    /// The service accepts no messages at present, so the delivery is retried later without using up an attempt. Holds the response's
+    /// `Retry-After`.
     Postponed(Option<Duration>),
 }
 
@@ -83,10 +88,10 @@ pub(crate) struct Schedule {
     /// The time at which each scheduled message was stored, by its position in the queue.
     stored: BTreeMap<Position, SystemTime>,
     kept_bytes: usize,
-    /// The length of the largest recent message of a broker.
+    /// The length in bytes of the largest message recently received from the broker. It decays with each smaller message.
     largest: usize,
     taken: usize,
-    /// The messages that are being delivered and must not be retried.
+    /// The messages that an operator has removed or moved while they were being delivered. They must not be retried.
     withdrawn: BTreeSet<Position>,
     finished: u64,
     hold: Option<Hold>,
@@ -97,9 +102,10 @@ pub(crate) struct Schedule {
 struct Hold {
     until: Instant,
     trials: u32,
-    /// The position of the only message that the service has postponed so far. `None` once it has postponed another one, too.
+    /// The position of the only message that the service has turned away during this pause. `None` once it has turned away another one,
+    /// too.
     only: Option<Position>,
-    /// The latest end of a wait that the service has asked for.
+    /// The latest time until which any postponed delivery has to wait, by the service's `Retry-After` or else by the backoff.
     asked_until: Instant,
 }
 
@@ -121,7 +127,8 @@ impl Schedule {
         self.insert(Entry { failed_attempts: record.attempts, message, ..Entry::new(record.at, envelope, record.message.len()) });
     }
 
-    /// How many more messages to take from a broker, where they are locked for others while this node has them.
+    /// Returns how many more messages to request from the broker, which withholds them from other nodes while this one has them. `at_once`
+    /// is the limit on concurrent deliveries.
     pub(crate) fn wanted_of_broker(&self, at_once: usize) -> usize {
         let (ready_max, held_max) = if self.is_held() { (1, at_once + TRIALS_MAX) } else { (at_once.min(ASKED_MAX), at_once + HELD_MAX) };
         // The first message shows how large they are.
@@ -137,7 +144,7 @@ impl Schedule {
         self.insert(Entry { message: Some(encoded.clone()), is_of_broker: true, ..Entry::new(at, message.envelope, encoded.len()) });
     }
 
-    /// Forgets messages that an operator has taken away.
+    /// Drops from the delivery schedule the messages that an operator has removed or moved to another queue.
     pub(crate) fn withdraw(&mut self, positions: Vec<Position>) {
         self.withdrawn.extend(positions.into_iter().filter(|at| self.stored.contains_key(at)));
         if self.withdrawn.is_empty() {
@@ -194,7 +201,7 @@ impl Schedule {
         }
     }
 
-    /// The message that [`Schedule::take`] would give now.
+    /// Returns the message that is next for delivery, which [`Schedule::take`] would return now, without taking it.
     pub(crate) fn peek(&mut self, now: Instant) -> Option<&Entry> {
         while let Some(due) = self.delayed.first_entry().filter(|due| due.key().0 <= now) {
             let entry = due.remove();
@@ -213,7 +220,8 @@ impl Schedule {
         Some(entry)
     }
 
-    /// Applies the outcome of a delivery, and returns the progress to record. The delay `first_retry` doubles with each attempt.
+    /// Applies the outcome of a delivery attempt, and returns the change to record in the queue's files. The retry delay starts at
+    /// `first_retry` and doubles with each failed attempt.
     pub(crate) fn settle(
         &mut self,
         mut entry: Entry,

@@ -40,8 +40,9 @@ pub(super) fn file_head(marker: Marker) -> Vec<u8> {
     head
 }
 
-/// Returns the candidates for the marker that begins each record of a queue file, from the file's first bytes. If the file header is
-/// damaged, either its marker or that of the first record may be right; any later one might be in a body. The error describes the file.
+/// Returns the candidates for a queue file's marker, the random bytes that begin each of its records. If the file header is damaged, either
+/// its marker or that of the first record may be right; a later match might be part of a message body. `Err` says that the file has a newer
+/// format.
 pub(super) fn markers_of(start: &[u8; FILE_HEAD + size_of::<Marker>()]) -> Result<Vec<Marker>, String> {
     let [of_head, of_record] = [8, FILE_HEAD].map(|from| std::array::from_fn(|at| start[from + at]));
     let head = &start[..FILE_HEAD];

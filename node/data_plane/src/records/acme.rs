@@ -40,7 +40,8 @@ pub(crate) struct StoredAccount {
     pub(crate) url: String,
     /// The account's contacts, as last sent to the CA.
     pub(crate) contact: Vec<String>,
-    /// The id of the account's `external_account`, or an empty string. `None` if version 0.2.0 stored the account.
+    /// The id in the `external_account` setting (ACME external account binding), or empty if there is none. `None` if shoal 0.2.0 stored
+    /// the account.
     #[serde(default)]
     pub(crate) external: Option<String>,
     /// When this account replaced one that the CA had closed, in seconds since 1970.
@@ -72,12 +73,12 @@ pub(crate) struct OrderAttempt {
     pub(crate) running_until: u64,
     /// The earliest time at which any node begins another attempt to get the ACME certificate.
     pub(crate) next: u64,
-    /// Attempts in a row that have not brought a certificate.
+    /// The number of consecutive attempts that have failed to get the ACME certificate.
     pub(crate) failures: u32,
     /// The number of failed attempts that may count against the CA's rate limits.
     pub(crate) orders: u32,
     pub(crate) error: Option<String>,
-    /// Whether an operator wants a new certificate although none is due.
+    /// Whether an operator has requested a new ACME certificate although no renewal is due.
     pub(crate) is_requested: bool,
     /// Hashes of the last settings of `[acme]` with which attempts to get the certificate have failed.
     pub(crate) failed_with: Vec<u64>,
@@ -101,7 +102,8 @@ pub(crate) struct PendingChallenge {
     pub(crate) answer: String,
 }
 
-/// Until when the CA accepts no orders. Stored apart from the attempt, so that a node that has missed it cannot overwrite it.
+/// Until when the ACME CA accepts no orders for a name. It is stored apart from `OrderAttempt`, so that a node that has not heard of the
+/// pause cannot overwrite it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AuthorityPause {
     pub(crate) paused_until: u64,

@@ -30,7 +30,7 @@ const ENTRY: u32 = 1;
 /// An entry of the audit log, as it is stored.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct AuditEntry {
-    /// When the node was started, in milliseconds since 1970.
+    /// When the node that made this audit log entry was started, in milliseconds since 1970.
     life: u64,
     /// The sequence number of the audit log entry on its node, from 1 on. A node that has lost its records starts at 1 again.
     number: u64,
@@ -203,8 +203,8 @@ impl HashLink {
     }
 }
 
-/// Whether no entry of a node's audit log was changed or is missing. The oldest entries expire, so the first one that is left is accepted
-/// as it is. The first entry after a restart has to be linked to a known entry, or to none.
+/// Whether the hash chain of a node's audit log is intact, so that no entry was changed or is missing. The oldest entries expire, so the
+/// first one that is left is not checked. The first entry after a restart has to be linked to a known entry, or to none.
 fn is_unbroken(list: &HashChain) -> bool {
     let known: HashSet<u128> = list.values().map(|link| link.own).collect();
     let mut before = None;

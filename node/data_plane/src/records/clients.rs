@@ -82,7 +82,8 @@ pub fn find_client(replica: &Replica, name: &str) -> Option<Record> {
     last
 }
 
-/// Whether this is the key of a client, and of the given client and source if there are any. Tokens of operators belong to no client.
+/// Whether the record is an API key of a client, and matches the `client` and the import `source` where these are given. Tokens of
+/// operators belong to no client.
 pub fn belongs_to(record: &Record, client: Option<&str>, source: Option<&str>) -> bool {
     let is_theirs = |proof: ApiKeyProof| {
         *proof.env != *OPERATOR_ENV
@@ -95,7 +96,7 @@ pub fn belongs_to(record: &Record, client: Option<&str>, source: Option<&str>) -
 /// Why an admin command was refused.
 #[derive(Debug)]
 pub enum ChangeError {
-    /// The message says what is wrong, and what is valid.
+    /// The admin command's input is invalid. The message says what is wrong, and what would be valid.
     Invalid(String),
     NoClient(String),
     NoUser(String),
@@ -117,7 +118,7 @@ impl From<RecordWriteError> for ChangeError {
     }
 }
 
-/// Result of a command.
+/// The result of a successful admin command: the record that it concerns, the reply for the operator, and what has changed.
 pub struct AppliedChange<T> {
     pub record: Record,
     pub reply: T,
@@ -127,17 +128,18 @@ pub struct AppliedChange<T> {
     pub changes: Option<AuditChanges>,
 }
 
-/// Whether the content that the entity tag is made of matches the caller's precondition.
+/// Checks the precondition of an admin command. It gets the bytes from which the record's entity tag is made, and returns whether they
+/// match.
 pub type StateCheck<'a> = dyn Fn(&[u8]) -> bool + 'a;
 
-/// Who gave a command, and its preconditions.
+/// The operator who gave an admin command, and the command's preconditions.
 pub struct ChangeContext<'a> {
     pub author: &'a Arc<str>,
     /// Whether the author has the role `admin`.
     pub is_admin: bool,
     /// The `Idempotency-Key`, which identifies a repeated command.
     pub idempotency_key: Option<&'a str>,
-    /// The state of the record that the command requires.
+    /// The command's precondition: a check that the record's current state has to pass.
     pub expected_state: Option<&'a StateCheck<'a>>,
 }
 
@@ -169,8 +171,8 @@ pub fn make(
     store_key(records, edits, &generated)
 }
 
-/// Returns the id of a new key, which follows from the `Idempotency-Key` if there is one, and a hash that distinguishes its command from
-/// others.
+/// Returns the id of a new API key, which is random or derived from the `Idempotency-Key`. In the second case it also returns a hash of
+/// `command`, which detects a different command that reuses the `Idempotency-Key`.
 fn new_key_id(
     records: &ReplicatedRecords,
     command: &[u8],
@@ -183,7 +185,8 @@ fn new_key_id(
     Ok((ApiKeyId::new(id), Some(format!("{wish:032x}").into())))
 }
 
-/// Returns the result of a repeated command. The secret of the key is not shown again.
+/// If the command to create this API key has run before, returns its result again, without the key's secret. Fails if `wish`, the hash of
+/// the command, differs from the stored one.
 fn made_before(
     records: &ReplicatedRecords,
     id: ApiKeyId,
@@ -206,7 +209,7 @@ fn first(generated: &GeneratedApiKey, proof: &ApiKeyProof, terms: &ApiKeyTerms, 
     RecordEdit { id: generated.id.record_id(), kind: RecordKind::API_KEY, author: author.clone(), groups, end: false }
 }
 
-/// Writes the edits, and returns the new state of record `of`.
+/// Writes edits of replicated records, and returns the new state of the record `of`, with what has changed in it for the audit log.
 fn apply_edits<T: Serialize>(
     records: &ReplicatedRecords,
     edits: Vec<RecordEdit>,
@@ -221,7 +224,7 @@ fn apply_edits<T: Serialize>(
     Ok(AppliedChange { record, reply, changed, changes })
 }
 
-/// Writes edits of which one creates the key. Only this result has the key's secret.
+/// Writes the record edits that create an API key, and returns a result with the key's secret. The secret is never shown again.
 fn store_key(
     records: &ReplicatedRecords,
     edits: Vec<RecordEdit>,
@@ -232,7 +235,8 @@ fn store_key(
     Ok(done)
 }
 
-/// The result of a command that was carried out before. It succeeds again, so that a caller can repeat it until all members have the change.
+/// Builds the result of an admin command that was carried out before and changes nothing now. It succeeds again, so that a caller can
+/// repeat it until all nodes have the change.
 fn unchanged<T>(record: Record, describe: impl Fn(&Record) -> Option<T>) -> Result<AppliedChange<T>, ChangeError> {
     Ok(AppliedChange { reply: describe(&record).ok_or_else(unready)?, record, changed: Vec::new(), changes: None })
 }
@@ -289,13 +293,13 @@ fn client_name_status(replica: &Replica, name: &str) -> ClientNameStatus {
     ClientNameStatus::Exhausted
 }
 
-/// Returns the client that had the name last, if it was revoked.
+/// Returns the record of the most recent client with this name, if that client was revoked.
 fn last_revoked(replica: &Replica, name: &str) -> Option<Record> {
     let of_name = (0..CLIENT_NUMBERS_MAX).map_while(|number| replica.get(client_record_id(name, number)));
     of_name.last().filter(|record| record.end.is_some())
 }
 
-/// Creates a key with the terms of another one, which stays valid for `overlap`.
+/// Replaces the API key `id` by a new one with the same settings. The old key stays valid for `overlap`.
 pub fn rotate(
     records: &ReplicatedRecords,
     id: &str,
@@ -378,8 +382,8 @@ pub fn create_client(
     apply_edits(records, vec![edit], id, changed_client)
 }
 
-/// Revokes a client and all of its keys. The client's end already makes the keys invalid; each key also gets an end of its own, so that
-/// its record expires. A key that another node creates at the same moment gets none, and is invalid as well.
+/// Revokes a client and all of its API keys. Revoking the client already makes the keys invalid; each key is revoked too, so that its
+/// record expires. A key that another node creates at the same moment is not marked as revoked, but is invalid as well.
 pub fn revoke_client(
     records: &ReplicatedRecords,
     name: &str,
@@ -411,7 +415,8 @@ fn end_of(record: &Record, context: &ChangeContext<'_>) -> RecordEdit {
     RecordEdit { id: record.id, kind: record.kind, author: context.author.clone(), groups: Vec::new(), end: true }
 }
 
-/// Returns a client's key that can still be changed.
+/// Returns the record of a client's API key for a command that changes it. Fails if the key is unknown or revoked, if the command's
+/// precondition fails, or if the operator may not change it.
 fn key_record(records: &ReplicatedRecords, id: &str, context: &ChangeContext<'_>) -> Result<Record, ChangeError> {
     let record = record_of(records, id, false, context)?;
     let secret = from_json(record.content(API_KEY_PROOF_GROUP)).filter(|proof: &ApiKeyProof| proof.is_secret);

@@ -7,10 +7,10 @@ use cluster::replica::{Record, RecordEdit, RecordKind, RecordRefusal};
 use std::sync::Arc;
 
 impl ReplicatedRecords {
-    /// Revokes the login sessions of a provider that `mark` selects. Returns the records to replicate to peers. Blocks.
+    /// Revokes the browser login sessions of `provider` that `mark` selects. Returns the records to replicate to peers. Blocks.
     ///
-    /// Any user can sign in and out all day. When that has filled the room for revocations, all sessions of `user` end, which takes one
-    /// record.
+    /// Each logout takes a record, and any user can sign in and out without limit. Once the space for revocations is full, all sessions of
+    /// `user` are revoked instead, which takes only one record.
     pub fn end_sessions(
         &self,
         provider: &str,

@@ -60,10 +60,10 @@ pub enum PasswordError {
     Busy,
 }
 
-/// What a node remembers of attempts to log in.
+/// A node's state for checking logins: the throttle for failed attempts, and the password checks in progress or recently passed.
 #[derive(Default)]
 pub struct Logins {
-    /// Wrong secrets and passwords of all kinds.
+    /// Throttles logins after wrong secrets or passwords of any kind.
     pub throttle: Arc<LoginThrottle>,
     passwords: PasswordChecks,
 }

@@ -81,8 +81,8 @@ struct WriteBatch {
 }
 
 impl RecordState {
-    /// Chooses the replicated records for the next disk write. Records that have become smaller come first and alone, because a full disk
-    /// takes nothing else.
+    /// Chooses the replicated records for the next disk write. Records that have shrunk are written first, in a batch of their own, because
+    /// a full disk accepts nothing else.
     fn next_batch(&mut self) -> WriteBatch {
         if !self.smaller.is_empty() {
             let some: Vec<RecordId> = self.smaller.iter().copied().take(WRITTEN_AT_ONCE).collect();

@@ -14,7 +14,7 @@ use x509_parser::{
 pub enum CertificateNames {
     /// Certificates of the cluster: `spiffe://CLUSTER/REGION/NODE`, and the same as a DNS name, to which a region's CA is constrained.
     Cluster { cluster: Arc<str> },
-    /// Certificates from elsewhere: the node is the last segment of a SPIFFE id, or else the first DNS name.
+    /// For certificates that the cluster has not issued: the node's name is the last segment of a SPIFFE id, or else the first DNS name.
     External,
 }
 

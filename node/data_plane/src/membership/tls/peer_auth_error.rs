@@ -22,7 +22,7 @@ pub enum PeerAuthError {
     Refused {
         why: Arc<str>,
     },
-    /// The other side does not use TLS, or not the protocol of peers.
+    /// The other side does not use TLS, or does not speak the protocol that shoal nodes use between them.
     NotAPeer,
     Slow,
     /// This node has no certificate yet, and accepts no connections.
@@ -56,7 +56,7 @@ impl PeerAuthError {
     }
 }
 
-/// Returns the other side's reason in words.
+/// Describes the TLS alert with which the other node has refused the connection.
 fn alert_reason(alert: AlertDescription) -> String {
     match alert {
         // `DecryptError` is sent if another authority has the same name.

@@ -45,7 +45,8 @@ impl AmqpClient<'_> {
         })
     }
 
-    /// Receives the dead letters and applies the order. Those that stay are held until the end, so that none comes twice.
+    /// Receives the dead letters from Service Bus, and lists, replays or discards them as `order` says. Those that stay in the broker are
+    /// kept locked until the end, so that none is received twice.
     async fn visit_dead_letters(&self, order: DeadLetterOrder, count: &JobCount) -> Result<Vec<DeadLetter>, String> {
         let mut connection = self.connect().await?;
         let world = &self.outbound.world;

@@ -18,7 +18,7 @@ use std::fmt::Display;
 
 pub(super) const ENDED: &str = "the connection has ended";
 
-/// Why a step has failed, or why a link or a connection has ended.
+/// Why an AMQP operation has failed, or why an AMQP link or connection has ended.
 pub(super) struct AmqpFailure {
     pub(super) message: String,
     /// Whether the broker has ended the link with `amqp:link:detach-forced`.
@@ -83,7 +83,7 @@ pub(super) enum FailureCause<'a> {
     WrongPassword,
     /// The socket has failed or was closed before the connection was open.
     ClosedAtSignIn,
-    /// The session or the connection has ended without an error.
+    /// The AMQP session or connection has ended without an error.
     Stopped,
     /// Any other error, which is reported with the AMQP library's own message.
     Other,

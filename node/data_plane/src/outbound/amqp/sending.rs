@@ -86,7 +86,8 @@ impl AmqpClient<'_> {
     }
 }
 
-/// Converts the broker's outcome for a sent message to a result. The error continues a sentence about the broker.
+/// Converts the broker's outcome for a sent message to a result. The error's text is a phrase whose subject is the broker, such as "refuses
+/// a message".
 pub(super) fn verdict(outcome: &Outcome) -> Result<(), (QueueRefusal, String)> {
     let error = match outcome {
         Outcome::Accepted(_) => return Ok(()),

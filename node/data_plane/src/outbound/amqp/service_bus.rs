@@ -25,7 +25,7 @@ use fe2o3_amqp_management::{client::MgmtClient, error::Error as ManagementError,
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::time::{sleep, timeout};
 
-/// The lifetime of a token derived from a shared key. A new token is sent after a third of this time.
+/// The lifetime of a Service Bus SAS token, which is derived from a shared key. A new token is sent after a third of this time.
 const KEY_TOKEN_LIFE: Duration = Duration::from_secs(3_600);
 
 /// The shortest time between two renewals of Service Bus message locks. A lock lasts between 5 seconds and 5 minutes.
@@ -114,8 +114,8 @@ impl AmqpClient<'_> {
         attach(&format!("{}/$management", self.settings.address), session, self.outbound.world.random_u64()).await
     }
 
-    /// Renews the locks of the held messages. Fails only when the locks are lost. A busy namespace refuses a renewal, and a link that was
-    /// idle has been closed.
+    /// Renews the Service Bus locks of the `held` messages. Fails only when the locks are lost or about to expire. Other failures are
+    /// retried, because a busy namespace may refuse a renewal, and an idle management link may have been closed.
     pub(super) async fn renew_locks(
         &self,
         locks: &mut Locks,

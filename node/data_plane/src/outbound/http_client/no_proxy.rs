@@ -11,11 +11,11 @@ pub(super) struct NoProxy(Vec<Exemption>);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Exemption {
-    /// The entry `*`, which exempts all hosts.
+    /// The entry `*` in `NO_PROXY`: no host is reached through the proxy.
     All,
     /// An address or a network. It does not match names, which are not resolved for this.
     Network(IpNet, Option<u16>),
-    /// A name and all names below it. It does not match addresses.
+    /// A `NO_PROXY` entry for a DNS name and all its subdomains, with an optional port. It does not match IP addresses.
     Name(String, Option<u16>),
 }
 

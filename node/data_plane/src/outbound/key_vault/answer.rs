@@ -24,9 +24,9 @@ pub(super) struct Failure {
 pub(super) enum FailureExtent {
     /// The vault has answered, and the failure concerns only this secret.
     Secret,
-    /// The failure affects all secrets of the vault. Holds the time to wait, if the vault has given one.
+    /// The failure affects all secrets of the Key Vault. Holds the time to wait before a retry, if the vault has given one.
     Vault(Option<Duration>),
-    /// The vault was not asked, because it has just failed.
+    /// No request was sent, because requests to this Key Vault are paused after a recent failure.
     NotAsked,
 }
 

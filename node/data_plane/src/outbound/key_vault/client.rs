@@ -17,7 +17,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 /// The oldest version of the Key Vault API that all of Azure's clouds go on serving.
 const API_VERSION: &str = "7.4";
 
-/// How long a vault may take. A start waits this long once for a vault that does not answer.
+/// The timeout of a request to Key Vault. A starting node waits this long only once for a vault that does not answer.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The limit on a vault's response, in bytes. A secret has at most 25 KB, and a certificate with a long chain somewhat more.
@@ -27,7 +27,7 @@ pub(super) struct VaultClient {
     access: KeyVaultAccess,
     proxy: ProxySettings,
     roots: SystemRoots,
-    /// The access tokens, one for each Azure cloud that is asked.
+    /// The access tokens for Key Vault, one for each Azure cloud whose vaults are used.
     tokens: Vec<(UpstreamCredentials, Arc<TokenKeeper>)>,
 }
 

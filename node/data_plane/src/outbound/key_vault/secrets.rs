@@ -17,7 +17,8 @@ use std::{
 /// The limit on Key Vault secrets that a node uses.
 const SECRETS_MAX: usize = 1_000;
 
-/// A secret that nothing has looked at for this long is forgotten. Those of the served configuration are looked at every second.
+/// A Key Vault secret that has not been read or checked for changes for this long is forgotten. Those of the live configuration are checked
+/// every second.
 const UNUSED_MAX: Duration = Duration::from_secs(300);
 
 /// The initial backoff after a failed fetch of a Key Vault secret.
@@ -27,9 +28,9 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 /// The longest `Retry-After` that is followed.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
-/// The number of retries that a read waits for when a Key Vault secret has no value yet.
+/// How many times a read of a Key Vault secret that has no value yet waits out the backoff and retries, if the vault fails.
 const WAITED_ATTEMPTS: u32 = 2;
-/// The longest backoff that a read waits for when a Key Vault secret has no value yet.
+/// A read of a Key Vault secret that has no value yet waits for a retry only if the backoff is no longer than this.
 const WAITED_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How often unchanged copies of secrets are written to disk again, so that their age is about right after a restart.
@@ -40,7 +41,7 @@ const REFUSED: &str = "the node could not start with the new values of its secre
 #[derive(Default)]
 pub(super) struct Secrets {
     entries: BTreeMap<VaultSecret, Entry>,
-    /// The pauses after failures, by the host of the vault.
+    /// The backoff of each Key Vault that has failed, by its host name. No request is sent to the vault until that ends.
     pauses: BTreeMap<String, Pause>,
     /// When the copies of Key Vault secrets next have to be written to disk.
     keep_at: Option<Instant>,
@@ -51,13 +52,13 @@ pub(super) struct Secrets {
 struct Entry {
     /// The secret's current value, which reads return.
     copy: Option<SecretCopy>,
-    /// The value that the last read of this secret has returned.
+    /// The value that was last returned to code reading this secret. It may be older than the current one in `copy`.
     read: Option<Secret>,
     /// The secret's value that the latest live configuration has used.
     served: Option<SecretCopy>,
-    /// A value of this secret with which the node could not start.
+    /// A value of this secret with which the node could not start. It is ignored when the vault returns it again.
     refused: Option<Secret>,
-    /// When the secret is fetched next. `None` for a copy from the disk that this process has not asked for.
+    /// When the secret is next fetched from Key Vault. `None` if it was loaded from the disk and this process has not fetched it yet.
     due: Option<Instant>,
     /// Why the last fetch of the secret has failed, and how many have in a row.
     failure: Option<(String, u32)>,
@@ -98,7 +99,7 @@ impl Secrets {
         }
     }
 
-    /// Whether a read has to wait for the vault.
+    /// Whether a read of this secret has to fetch it from Key Vault first, instead of being answered from memory.
     pub(super) fn has_to_ask(&self, secret: &VaultSecret, now: Instant) -> bool {
         match self.entries.get(secret) {
             None => self.entries.len() < SECRETS_MAX,
@@ -130,7 +131,7 @@ impl Secrets {
         }
     }
 
-    /// Reverts secrets to the values with which a configuration was last served, until the vault has new ones. Returns whether any has
+    /// Reverts Key Vault secrets to the values that the last live configuration used, until the vault has new ones. Returns whether any has
     /// changed.
     pub(super) fn return_to_served(&mut self) -> bool {
         let ahead: Vec<_> = self.entries.values_mut().filter(|entry| entry.is_ahead()).collect();
@@ -178,7 +179,8 @@ impl Secrets {
         Some(Failure { what: pause.what.clone(), extent: FailureExtent::NotAsked })
     }
 
-    /// Records a vault's answer for a secret. Returns what is new for the log; a failure without a value is returned by `value`.
+    /// Records the result of fetching a Key Vault secret, and returns a line to log if there is news. The failure of a secret that has no
+    /// value is not logged here, because `value` returns it as an error.
     pub(super) fn record(
         &mut self,
         secret: &VaultSecret,
@@ -232,7 +234,8 @@ impl Secrets {
         }
     }
 
-    /// Returns the copies of secrets for the disk, if they have to be written. They are due again soon unless [`Self::mark_kept`] follows.
+    /// Returns the Key Vault secrets to save to disk, if a write is due. Another write is due soon unless [`Self::mark_kept`] confirms this
+    /// one.
     pub(super) fn copies_to_keep(&mut self, now: Instant) -> Option<Vec<(VaultSecret, SecretCopy)>> {
         self.keep_at.filter(|at| *at <= now)?;
         self.keep_at = Some(now + RETRY_MAX);

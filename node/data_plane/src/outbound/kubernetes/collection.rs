@@ -22,7 +22,8 @@ pub const STABLE: Duration = Duration::from_secs(5);
 /// How much earlier than requested a watch may end because the clock of the API server runs faster than ours.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
-/// Whether a watch that was opened for `requested` and has ended in good order after `lasted` may be resumed without a new list.
+/// Whether a Kubernetes watch that has ended without an error may be resumed without listing the objects again. That is so if it has
+/// `lasted` as long as `requested`, within `CLOCK_TOLERANCE`.
 pub fn may_resume(lasted: Duration, requested: Duration) -> bool {
     lasted + CLOCK_TOLERANCE >= requested
 }
@@ -37,7 +38,8 @@ pub struct Collection {
 }
 
 impl Collection {
-    /// Returns the path and query of one page of a list. `next` is that of the previous page, and `None` for the first page.
+    /// Returns the path and query for one page of a Kubernetes list request. `next` is the previous page's `continue` token, and `None` for
+    /// the first page.
     pub fn page_target(&self, limit: usize, next: Option<&str>) -> String {
         match next {
             Some(token) => self.target(&format!("limit={limit}&continue={}", percent::encode(token))),

@@ -76,7 +76,7 @@ impl PodWatches {
         let _ = timeout(FIRST_PODS, answered).await;
     }
 
-    /// Stops following Services that the configuration does not name.
+    /// Stops watching the pods of Kubernetes Services that the configuration does not name.
     pub fn retain(&self, gateway: &GatewayConfig) {
         let is_wanted =
             |(api, service): &WatchedService| gateway.kubernetes.as_ref() == Some(api) && wanted(gateway).any(|it| it == service);

@@ -16,7 +16,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The size of the page that lists the Service. The selector matches at most one.
+/// The page size of the list request for one Kubernetes Service. Its selector matches at most one object.
 const PAGE: usize = 1;
 
 const POLL: Duration = Duration::from_secs(2);

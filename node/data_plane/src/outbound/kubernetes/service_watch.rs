@@ -85,7 +85,7 @@ impl ServiceWatch {
         }
     }
 
-    /// Reads the Service and all of its slices, and returns the version of that list.
+    /// Fetches the Kubernetes Service and its EndpointSlices, and returns the resource version of the list of slices.
     async fn list(&mut self) -> Result<String, ApiError> {
         let service = self.read_service().await?;
         let mut slices = Vec::new();

@@ -10,7 +10,7 @@ const EVENT_MAX: usize = 4 << 20;
 
 pub struct WatchStream {
     stream: ResponseStream,
-    /// What has arrived of events that have not been returned.
+    /// The bytes received from the watch that have not been returned as events yet.
     buffer: Vec<u8>,
     /// The resource version of the last event, from which another watch can go on.
     pub version: Option<String>,
@@ -22,7 +22,7 @@ pub enum WatchEvent {
     /// The Kubernetes object was added or changed.
     Present(Value),
     Deleted(Value),
-    /// Nothing has changed, and the connection is alive.
+    /// A Kubernetes bookmark event: no object has changed, and the watch's connection is alive.
     Bookmark,
 }
 

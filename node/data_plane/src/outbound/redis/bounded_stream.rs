@@ -9,7 +9,7 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// How many bytes Redis may send before any command was written.
+/// How many bytes Redis may send on a new connection before shoal has written a command. More make the connection fail.
 const SPARE: usize = 4 << 10;
 
 /// The limit on the reply bytes that Redis may have outstanding on the connection for rate limits.

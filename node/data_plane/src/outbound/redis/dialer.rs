@@ -24,7 +24,7 @@ use redis::{AsyncConnectionConfig, aio::MultiplexedConnection};
 use std::{net::IpAddr, path::Path, sync::Arc, time::SystemTime};
 use tokio::time::timeout;
 
-/// What connecting to Redis needs of the node.
+/// The parts of the node that are needed to connect to Redis, such as the network and the system's CAs.
 #[derive(Clone, Copy)]
 pub(crate) struct RedisDialer<'a> {
     pub(crate) world: &'a dyn World,

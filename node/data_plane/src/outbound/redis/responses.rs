@@ -24,9 +24,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The script that returns a cached response, or takes the lock for fetching it. The keys are the response and the lock. The arguments:
-/// whether the response has to be public, how many microseconds ago its fetch may have begun, and the milliseconds of a lock. Returns a
-/// word, a number and the response. Times start in 2026, so that floats hold them.
+/// The Lua script that returns a cached response, or takes the lock that lets one node fetch it. `KEYS` are the response and the lock.
+/// `ARGV`: whether the response has to be public, the greatest age of its fetch in microseconds, and the lock's lifetime in milliseconds.
+/// Returns the outcome (such as `found`, `wait` or `fetch`), the response's age or the new lock's value, and the response. Times count from
+/// 2026, so that Lua's floats hold them exactly.
 const ASK: &str = r"
 local time = redis.call('TIME')
 local now = (time[1] - 1767225600) * 1000000 + time[2]
@@ -42,9 +43,9 @@ redis.call('SET', KEYS[2], string.format('%.0f', now), 'PX', ARGV[3])
 return {'fetch', now, ''}
 ";
 
-/// The script that renews or ends a fetch lock and stores responses. The first key is the lock. The arguments: its value, its next value or
-/// nothing, and the milliseconds of that. For each further key: whether its response is public, its milliseconds, and the response. A newer
-/// response stays.
+/// The Lua script that renews or releases the lock of a cache fetch, and stores responses. The first key is the lock. `ARGV` begins with
+/// its expected value, its next value (empty to delete it), and that value's lifetime in milliseconds. Each further key is a response, with
+/// three arguments: whether it is public, its lifetime in milliseconds, and its content. A newer stored response is not overwritten.
 const END: &str = r"
 if redis.call('GET', KEYS[1]) == ARGV[1] then
   if ARGV[2] == '' then redis.call('DEL', KEYS[1]) else redis.call('SET', KEYS[1], ARGV[2], 'PX', ARGV[3]) end
@@ -60,18 +61,19 @@ return 1
 
 static SCRIPTS: LazyLock<[Script; 2]> = LazyLock::new(|| [ASK, END].map(Script::new));
 
-/// How long a fetch lock lasts. It is renewed while its fetch goes on, so that the fetch of a node that has died is taken over soon.
+/// The lifetime of the Redis lock that lets one node fetch a response for the cache. It is renewed during the fetch, and is short so that
+/// another node soon takes over from one that has died.
 const LOCKED_FOR: Duration = Duration::from_millis(1500);
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The first wait between two polls of Redis by a node that waits for another node's fetch. It doubles with each.
+/// The first interval at which a node polls Redis for a cached response that another node is fetching. It doubles with each poll.
 const POLL_MIN: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_millis(80);
 
 /// How long Redis holds a response at most.
 const HELD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A cache key, with all that is needed to ask Redis for its response.
+/// A key of the response cache that nodes share in Redis, with the connection and the settings needed to look it up.
 struct SharedKey {
     settings: Arc<RedisConfig>,
     connection: Arc<RedisConnection>,

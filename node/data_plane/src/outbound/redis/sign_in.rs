@@ -69,7 +69,8 @@ impl SignIn<'_> {
         }
     }
 
-    /// Says why signing in has failed, and has a refused token renewed. The server's own words are left out, because they may quote it.
+    /// Describes why signing in to Redis has failed, and triggers a renewal if an access token was refused. The server's error text is then
+    /// left out, because it may quote the token.
     pub(super) fn failed(self, login: &RedisLogin, error: &RedisError) -> String {
         let (Some(tokens), Some(user), Some(token), Some(code)) = (self.tokens, &login.user, &login.password, error.code()) else {
             return error.to_string();

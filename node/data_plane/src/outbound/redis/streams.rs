@@ -19,8 +19,9 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// The script that adds a message to a queue. The keys are the stream, its dead letters, the id and the former id. The arguments: the most
-/// entries, a fingerprint or nothing, the former fingerprint, and the fields.
+/// The Lua script that adds a message to a queue in Redis. `KEYS`: the stream, its dead letters, and the deduplication keys for the
+/// message's id and for its id in shoal 0.2.0. `ARGV`: the queue's limit on entries, the request's fingerprint (empty for no
+/// deduplication), its fingerprint in 0.2.0, and the entry's fields.
 const ADD: &str = r"
 for i = 3, 4 do
   local earlier = ARGV[2] ~= '' and redis.call('GET', KEYS[i])
@@ -33,9 +34,9 @@ if ARGV[2] ~= '' then redis.call('SET', KEYS[3], ARGV[2], 'EX', 86400) end
 return 'stored'
 ";
 
-/// The script that reads stream entries one by one until they have 256 KiB, so that a reply passes a slow network as its largest message
-/// has done. The key is a stream. The arguments: a [`Source`], the consumer, where to begin, and the most entries. Returns where to go on,
-/// or nothing at the end.
+/// The Lua script that reads Redis stream entries one by one until they total 256 KiB, so that a reply is not much larger than one message
+/// that has already passed a slow network. The key is the stream. `ARGV`: a [`Source`], the consumer, the start cursor, the most entries,
+/// and the idle time of abandoned ones. Returns the next cursor (empty at the end) and the entries.
 const READ: &str = r"
 local how, at, entries, bytes = ARGV[1], ARGV[3], {}, 0
 for _ = 1, ARGV[4] + 0 do
@@ -60,8 +61,9 @@ end
 return {at or '', entries}
 ";
 
-/// The script that deletes settled entries, and keeps the failed ones as dead letters. The keys are the stream and its dead letters. The
-/// arguments: for each entry its id, and its failure or nothing. `XACK` comes first, so that a Redis without free memory runs the script.
+/// The Lua script that deletes a queue's finished entries from Redis, and keeps the failed ones as dead letters. `KEYS` are the stream and
+/// its dead letters. `ARGV` has for each entry its id, and why it failed or an empty string. `XACK` is the first write, so that a Redis
+/// that is out of memory still runs the script.
 const SETTLE: &str = r"
 for i = 1, #ARGV, 2 do
   local dead = ARGV[i+1] ~= '' and redis.call('XRANGE', KEYS[1], ARGV[i], ARGV[i])[1]
@@ -71,8 +73,8 @@ for i = 1, #ARGV, 2 do
 end
 ";
 
-/// The script that replays or discards dead letters. The keys are the stream and its dead letters. The arguments: whether to replay, and
-/// the ids of dead letters. Returns their number.
+/// The Lua script that replays or discards a queue's dead letters in Redis. `KEYS` are the stream and its dead letters. `ARGV`: whether to
+/// replay, and the ids of dead letters. Returns how many of them it has found.
 const TAKE_DEAD: &str = r"
 local taken = 0
 for i = 2, #ARGV do
@@ -134,7 +136,8 @@ struct Reader<'a> {
     upkeep_at: Instant,
     /// The cursor of the scan for Redis stream entries that their consumer has abandoned; `None` until the next periodic scan.
     cursor: Option<String>,
-    /// The cursor for re-reading this node's own pending entries: those read before a restart, or sent in a reply that never arrived.
+    /// The cursor for re-reading this node's own pending Redis stream entries: those read before a restart, or sent in a reply that never
+    /// arrived.
     own: Option<String>,
     has_group: bool,
 }
@@ -221,7 +224,8 @@ impl RedisQueue<'_> {
         }
     }
 
-    /// Settles delivered entries and reads further ones from the stream. Returns whether there may be more to read at once.
+    /// Deletes delivered entries from the queue's Redis stream, moves failed ones to its dead letters, and reads further entries if
+    /// `receives`. Returns whether there may be more to read at once.
     async fn exchange(&self, streams: &mut Streams, reader: &mut Reader<'_>, receives: bool) -> RedisResult<bool> {
         let [stream, dead] = streams.keys.clone();
         let link = &self.queue.broker;

@@ -54,7 +54,7 @@ pub struct DialedConnection {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConnectionPurpose {
     Requests,
-    /// For an upgrade to a tunnel, or a login with NTLM. Both work over HTTP/1.1 only.
+    /// A connection for a protocol upgrade, or for a login with NTLM. Both work over HTTP/1.1 only.
     Upgrade,
 }
 
@@ -232,7 +232,7 @@ impl ConnectTarget {
         world.connect_socket(path).await
     }
 
-    /// Tries both addresses, the one that was reached last first.
+    /// Connects to one of an endpoint's two addresses (IPv4 and IPv6), trying first the one that worked last time.
     async fn connect_by_either(
         &self,
         world: &dyn World,

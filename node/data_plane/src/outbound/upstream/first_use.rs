@@ -12,7 +12,7 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// The services without actors that have opened a connection, and wait for their actors to be started.
+/// The idle services that have opened a connection, and now need their actors (background tasks) to be started.
 #[derive(Default)]
 pub(crate) struct UsedServices {
     names: Mutex<BTreeSet<ServiceName>>,
@@ -27,7 +27,7 @@ pub(crate) struct FirstUse {
 }
 
 impl UsedServices {
-    /// Waits until an idle service, whose actors are not running, may have opened a connection.
+    /// Waits until an idle service, whose actors (background tasks) are not running, may have opened a connection.
     pub(crate) async fn wait(&self) {
         self.added.notified().await;
     }
@@ -42,8 +42,8 @@ impl FirstUse {
         Self { service: service.clone(), used: used.clone(), has_happened: AtomicBool::new(false) }
     }
 
-    /// Reports the service as used so that its actors are started, unless that has been done. To be called after a connection has been
-    /// counted.
+    /// Reports the idle service as used, unless that has been done, so that its actors (background tasks) are started. Call it after the
+    /// new connection has been counted in its pool.
     pub(super) fn note(&self) {
         // With the fence in `expect`: either its caller sees the connection, or the flag is seen here.
         fence(SeqCst);
@@ -53,8 +53,8 @@ impl FirstUse {
         }
     }
 
-    /// Makes the next connection to the endpoint wake its idle service again. The calling function then has to check for connections that
-    /// are already open.
+    /// Re-arms the trigger, so that the next connection to the endpoint starts the background tasks of its idle service. The calling
+    /// function then has to check for connections that are already open.
     pub(crate) fn expect(&self) {
         self.has_happened.store(false, SeqCst);
         fence(SeqCst);

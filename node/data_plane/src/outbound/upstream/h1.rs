@@ -56,7 +56,7 @@ pub struct UpstreamH1 {
     stream: BoxStream,
     sending: RequestWriter,
     expectation: ResponseExpectation,
-    /// The beginning of a head that is not complete yet.
+    /// The bytes received so far of a response head that is not complete yet.
     partial: BytesMut,
     /// Bytes that arrived after the head and are not decoded yet.
     unread_bytes: Bytes,
@@ -72,9 +72,9 @@ pub struct UpstreamH1 {
     pub(super) opened_at: u32,
     /// When the connection was last returned to the pool, in ticks of the pool's coarse clock.
     pub(super) idle_since: u32,
-    /// The tick at which a request last took the connection.
+    /// When a request last took the connection, in ticks of the pool's coarse clock.
     pub(super) taken_at: u32,
-    /// The number of ticks after which the endpoint may close the connection.
+    /// The idle time after which the endpoint may close the connection, in ticks of the pool's coarse clock.
     idle_max: u32,
     /// The caller that the connection's PROXY header has named.
     pub(super) caller: Option<CallerAddresses>,
@@ -88,11 +88,11 @@ pub struct UpstreamH1 {
 
 /// Why an exchange ended without a response.
 pub(crate) enum ExchangeError {
-    /// No byte of the request was written to the connection. The body is returned complete.
+    /// No byte of the request was written to the connection. Holds the whole request body, for another attempt.
     Unsent(UploadBody),
     /// The endpoint reports that it has not processed the request.
     Unprocessed,
-    /// The endpoint may have seen the request.
+    /// The exchange has failed at a point where the endpoint may already have seen the request.
     Broken(Box<dyn Error + Send + Sync>),
     /// The connection was closed before a response began.
     Closed,
@@ -309,7 +309,8 @@ impl UpstreamH1 {
         }
     }
 
-    /// Takes the rest of a body of declared length, if exactly that has arrived and the request is sent.
+    /// Takes the rest of a response body with a `Content-Length`, if exactly that many bytes are buffered and the request is completely
+    /// sent.
     #[inline]
     pub(crate) fn take_arrived_body(&mut self) -> Option<Bytes> {
         let has_arrived = matches!(self.remaining, BodyDecoder::Length(length) if length == self.unread_bytes.len() as u64);

@@ -45,10 +45,11 @@ const STREAM_WINDOW: u32 = 256 * 1024;
 /// The initial window of a connection, in bytes. It has room for all streams, so that callers which do not read block no others.
 const CONNECTION_WINDOW: u32 = STREAM_WINDOW * STREAMS_MAX as u32;
 
-/// Bytes that the codec may spend on bookkeeping for small frames before they are joined.
+/// The bytes that the HTTP/2 codec may spend on keeping track of small DATA frames, until shoal takes them and joins their data.
 const FRAMES_BUDGET: usize = 64 * 1024 * 1024;
 
-/// The number of empty DATA frames that the codec may see before the connection gets no new streams. It closes it after twice as many.
+/// An HTTP/2 connection gets no new streams once its codec has seen this many empty DATA frames. The codec closes the connection after
+/// twice as many.
 const EMPTY_FRAMES_MAX: usize = 50;
 
 /// An unassigned HTTP/2 frame type, which the codec ignores (RFC 9113, section 4.1). Empty DATA frames are rewritten to it.
@@ -70,7 +71,7 @@ struct UpstreamH2State {
     allowed: AtomicUsize,
     /// Whether new streams are refused.
     closing: AtomicBool,
-    /// The number of reads. If it has not changed, the endpoint has sent nothing.
+    /// The number of reads from the connection. If it has not changed since an earlier check, the endpoint has sent nothing in between.
     reads: AtomicUsize,
     counts: Arc<PoolState>,
 }
@@ -294,7 +295,7 @@ fn exchange_error(error: h2::Error) -> ExchangeError {
     ExchangeError::Broken(error.into())
 }
 
-/// A stream that counts reads, and hides the empty DATA frames in them.
+/// Wraps the socket of an upstream HTTP/2 connection. It counts reads, and hides empty DATA frames from the HTTP/2 codec.
 struct ReadCountingStream {
     io: BoxStream,
     state: Arc<UpstreamH2State>,
@@ -304,8 +305,8 @@ struct ReadCountingStream {
 }
 
 impl ReadCountingStream {
-    /// Hides empty DATA frames from the codec. Some servers send one with each flush. The codec takes those that do not end a body for an
-    /// attack, however far apart they are.
+    /// Hides empty DATA frames from the HTTP/2 codec by changing their type. Some servers send one with each flush, and the codec treats
+    /// those that do not end a body as an attack, however far apart they are.
     fn hide_empty_frames(&mut self, bytes: &mut [u8]) {
         let mut end = 0;
         while let Some((frame, behind)) = self.frames.next(&bytes[end..]) {

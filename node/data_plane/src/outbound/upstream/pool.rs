@@ -34,7 +34,7 @@ use tokio::sync::Mutex as WaitingMutex;
 /// endpoints close idle connections after only one or two seconds.
 pub(super) const TICK: Duration = Duration::from_millis(250);
 
-/// The number of whole ticks in a duration.
+/// Converts a duration to whole ticks (`TICK`) of the pool's coarse clock.
 pub(super) fn ticks(time: Duration) -> u32 {
     u32::try_from(time.as_millis() / TICK.as_millis()).unwrap_or(u32::MAX)
 }
@@ -63,7 +63,7 @@ pub struct Upstream {
     /// Set once the endpoint is no longer part of the configuration or of its name's addresses.
     retired: Mutex<Option<Retirement>>,
     is_retired: AtomicBool,
-    /// The node's tick count, see [`TICK`].
+    /// The node's coarse clock for the ages of connections. It increases by one every [`TICK`].
     tick: Arc<AtomicU32>,
     pub load: Arc<EndpointState>,
     pub outage: Outage,
@@ -74,7 +74,7 @@ pub struct Upstream {
 #[derive(Clone, Copy)]
 struct Retirement {
     since: Instant,
-    /// How long requests in flight may go on after `since`.
+    /// How long requests in flight may go on after the endpoint was removed (`since`).
     within: Duration,
 }
 

@@ -12,10 +12,11 @@ use std::{
     task::{Context, Waker},
 };
 
-/// The most private connections per downstream connection. Beyond that the oldest is closed, and the caller signs in again.
+/// The most idle upstream connections that are pinned to one downstream connection, as with NTLM. Beyond that the oldest is closed, and the
+/// caller has to sign in again.
 const KEPT_MAX: usize = 8;
 
-/// The idle upstream connections that belong to one downstream connection.
+/// The idle upstream connections that are pinned to one downstream connection, because NTLM or Negotiate has authenticated them.
 #[derive(Default)]
 pub(crate) struct PrivateConnections(Mutex<IdleConnections>);
 
@@ -48,7 +49,8 @@ impl PrivateConnections {
         !lock(&self.0).is_empty()
     }
 
-    /// Returns an open connection of this caller to one of these endpoints, with the endpoint's index.
+    /// Takes an idle upstream connection that is pinned to this caller, as with NTLM, and leads to one of `upstreams`. Also returns its
+    /// index in `upstreams`.
     #[cold]
     pub(crate) fn take(&self, upstreams: &[Arc<Upstream>], client_ip: IpAddr) -> Option<(usize, Box<UpstreamH1>)> {
         let endpoint_of = |connection: &UpstreamH1| {
@@ -67,7 +69,7 @@ impl PrivateConnections {
         None
     }
 
-    /// Returns a private connection to its owner's idle list, or closes it if the owner is gone.
+    /// Returns a pinned upstream connection (as with NTLM) to the idle list of its downstream connection, or closes it if that is gone.
     #[cold]
     pub(super) fn give_back(connection: Box<UpstreamH1>) {
         let Some(connections) = connection.owner.as_ref().and_then(|owner| owner.connections.upgrade()) else { return };

@@ -15,7 +15,7 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 /// The longest time between two failing fetches while there is no access token, or soon will be none.
 const RETRY_MAX_URGENT: Duration = Duration::from_secs(15);
 
-/// The longest time that a token endpoint can ask to be left alone.
+/// The longest `Retry-After` of a token endpoint that is honoured.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// The shortest time between two fetches of an access token that are caused by endpoints refusing it. A new token may be refused as well.
@@ -45,7 +45,7 @@ pub(super) enum RetryAdvice {
     Soon,
     /// Retry at long intervals: the token request itself was refused, and only a change of settings somewhere will help.
     Seldom,
-    /// Not before the server's `Retry-After` is over.
+    /// Retry the token request only after this time, which the server has given in `Retry-After`.
     After(Duration),
 }
 
@@ -59,7 +59,7 @@ impl TokenRenewal {
         self.fetch_at
     }
 
-    /// Returns the times of the token if it can still be sent.
+    /// Returns the validity period of the current access token, or `None` if there is none or it has expired.
     pub(super) fn current(&self, now: Instant) -> Option<TokenLife> {
         self.token.filter(|token| now < token.ends)
     }
@@ -85,7 +85,7 @@ impl TokenRenewal {
             };
     }
 
-    /// Records that an endpoint has refused the access token. Returns whether this makes a new one due.
+    /// Records that an endpoint has refused the access token. Returns whether this triggers an early fetch of a new token.
     pub(super) fn refused(&mut self, now: Instant) -> bool {
         let is_recent = self.refused_at.is_some_and(|at| now.saturating_duration_since(at) < REFUSAL_INTERVAL);
         let is_due = !is_recent && self.failures == 0 && self.fetch_at > now;

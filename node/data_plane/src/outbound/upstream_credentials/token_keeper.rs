@@ -118,7 +118,7 @@ impl TokenKeeper {
         self.state.borrow().error.as_ref().map(|(what, _)| what.clone())
     }
 
-    /// Waits for a token that has not ended and is not `known`, and returns it without `Bearer`.
+    /// Waits for an access token that has not expired and differs from `known`, and returns it without the prefix `Bearer`.
     pub(crate) async fn next_token(&self, known: Option<&Secret>, world: &dyn World) -> Secret {
         let is_new = |state: &TokenState| {
             state.renewal.current(world.now()).is_some() && state.bare_token().is_some_and(|token| Some(token) != known.map(Secret::reveal))
@@ -128,7 +128,8 @@ impl TokenKeeper {
         Secret::new(state.bare_token().unwrap_or_default())
     }
 
-    /// Requests a renewal because `token`, from [`Self::next_token`], was refused. Does nothing if it has been replaced by now.
+    /// Requests a new access token because `token`, from [`Self::next_token`], was refused. Does nothing if `token` has been replaced by
+    /// now.
     pub(crate) fn token_refused(&self, token: &Secret, now: Instant) {
         self.state.send_if_modified(|state| state.bare_token() == Some(token.reveal()) && state.renewal.refused(now));
     }

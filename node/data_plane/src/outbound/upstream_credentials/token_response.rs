@@ -15,7 +15,7 @@ const LIFETIME_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// How much of a server's own description of an error is shown, in characters.
 const DESCRIPTION_MAX: usize = 300;
 
-/// A token that was issued.
+/// An access token that a token endpoint or a metadata service has issued, with its lifetime.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct IssuedToken {
     /// The value of `Authorization`.
@@ -23,7 +23,7 @@ pub(super) struct IssuedToken {
     pub(super) lifetime: Duration,
 }
 
-/// Why there is no token, for operators. It contains no secret.
+/// Why an access token could not be fetched, and when to retry. The text is for operators and contains no secret.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct TokenError {
     pub(super) what: String,
@@ -58,8 +58,8 @@ pub(super) fn read_token(response: &HttpResponse, wall: SystemTime) -> Result<Is
     Ok(IssuedToken { authorization, lifetime })
 }
 
-/// Whether a type is another name for a bearer token, such as Apigee's `BearerToken`. Types such as `DPoP` and `mac` need a proof with each
-/// request, so endpoints would refuse such a token alone.
+/// Whether an OAuth `token_type` means a bearer token, also under another name such as Apigee's `BearerToken`. Types such as `DPoP` and
+/// `mac` need a proof with each request, so endpoints would refuse such a token alone.
 fn is_bearer(kind: &str) -> bool {
     let letters: String = kind.chars().filter(char::is_ascii_alphanumeric).map(|letter| letter.to_ascii_lowercase()).collect();
     letters.contains("bearer")

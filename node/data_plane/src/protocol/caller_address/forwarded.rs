@@ -29,7 +29,8 @@ impl<'a> ForwardedElements<'a> {
     }
 }
 
-/// Reads all lines as one list, up to the first malformed element and to `HOPS_MAX` elements; `None` if that leaves nothing.
+/// Parses all `Forwarded` headers as one list, from the last element backwards. Stops at a malformed element or after `HOPS_MAX` elements.
+/// Returns `None` if no element was read.
 pub(super) fn parse(headers: &HeaderMap) -> Option<ForwardedElements<'_>> {
     let mut elements = ForwardedElements { nearest_first: Default::default(), length: 0 };
     let lines = headers.get_all(FORWARDED).into_iter().rev();
@@ -42,7 +43,8 @@ pub(super) fn parse(headers: &HeaderMap) -> Option<ForwardedElements<'_>> {
     (elements.length > 0).then_some(elements)
 }
 
-/// Finds the commas that separate elements. Escapes need no care: an element with one is malformed.
+/// Returns a predicate that matches the commas between the elements of `Forwarded`, but not those in quotes. It ignores backslash escapes,
+/// because an element with one is treated as malformed.
 fn outside_quotes() -> impl FnMut(&u8) -> bool {
     let mut quoted = false;
     move |byte| {
@@ -79,7 +81,8 @@ fn element(piece: &[u8]) -> Option<ForwardedElement<'_>> {
     }
 }
 
-/// Parses a token, or a quoted string without escapes: no address, scheme or host needs one.
+/// Parses a parameter value of `Forwarded`, and returns it with the remaining text. It is a token or a quoted string without escapes: no
+/// address, scheme or host needs one.
 fn value(text: &str) -> Option<(&str, &str)> {
     match text.strip_prefix('"') {
         Some(quoted) => quoted.split_once('"').filter(|(inside, _)| !inside.contains('\\')),

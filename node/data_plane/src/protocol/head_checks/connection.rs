@@ -3,11 +3,11 @@
 use super::{RequestHeadError, field};
 use http::HeaderValue;
 
-/// What one line of `Connection` names.
+/// What one `Connection` header lists: `upgrade`, or the names of further headers to remove.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(super) struct NominatedFields {
     pub(super) upgrade: bool,
-    /// Whether `Connection` names headers that are not removed anyway.
+    /// Whether `Connection` names headers other than the well-known hop-by-hop ones, which are always removed.
     pub(super) others: bool,
 }
 

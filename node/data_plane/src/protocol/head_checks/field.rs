@@ -27,11 +27,12 @@ pub(super) enum FieldKind {
     CdnLoop,
     /// A flag, not a header: `Connection` names headers other than the well-known hop-by-hop ones.
     NamedByConnection,
-    /// Not a header: there is more than one `Cookie`.
+    /// A flag rather than a kind of header: the request has more than one `Cookie` header.
     SplitCookies,
-    /// Not a header: there are names with an underscore, or another sign that endpoints may take for a hyphen.
+    /// A flag rather than a kind of header: some header name has an underscore, or another character that endpoints may take for a hyphen.
     Underscored,
-    /// Not a header: the request asks for an upgrade that only a transparent route passes on.
+    /// A flag rather than a kind of header: the request asks for an upgrade other than a WebSocket, which only a `transparent` route passes
+    /// on.
     OtherUpgrade,
 }
 

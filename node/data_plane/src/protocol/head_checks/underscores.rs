@@ -51,8 +51,8 @@ pub(crate) fn remove_lookalikes<'n>(headers: &mut HeaderMap, names: impl Iterato
     }
 }
 
-/// Removes headers whose names, with hyphens for underscores, are those of other headers of the request or of headers that the route
-/// removes or sets: an endpoint could take one for the other.
+/// Removes a header such as `X_User` if the request also has `X-User`, or if the route removes or sets that name, because an endpoint could
+/// take one for the other.
 #[inline]
 pub(crate) fn remove_underscored_duplicates(headers: &mut HeaderMap, head: &CheckedHead, edits: &HeaderEdits) {
     if head.has_underscores() {
@@ -60,8 +60,8 @@ pub(crate) fn remove_underscored_duplicates(headers: &mut HeaderMap, head: &Chec
     }
 }
 
-/// Removes the caller's headers in `names`, which only an external service may set, and their lookalikes. Must be called after the caller
-/// is identified, because its credential may be in such a header.
+/// Removes the caller's headers in `names`, which only an external authorisation service may set, also if spelled with `_` or the like for
+/// `-`. Must be called after the caller is identified, because its credential may be in such a header.
 pub(crate) fn remove_service_headers(headers: &mut HeaderMap, head: &CheckedHead, names: &[HeaderName]) {
     for name in names.iter() {
         headers.remove(name);

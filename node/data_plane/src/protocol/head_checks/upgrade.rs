@@ -3,7 +3,7 @@
 use super::connection::tokens;
 use http::{HeaderMap, HeaderValue, header::UPGRADE};
 
-/// The value of `Upgrade` for the endpoint. `None` if no protocol is left.
+/// Returns the `Upgrade` value to forward: the caller's protocols without those that carry HTTP. `None` if no protocol is left.
 pub(crate) fn offered_protocols(headers: &HeaderMap) -> Option<HeaderValue> {
     let offered = || headers.get_all(UPGRADE).iter().flat_map(tokens);
     let passed: Vec<&[u8]> = offered().filter(|protocol| may_pass(protocol)).collect();

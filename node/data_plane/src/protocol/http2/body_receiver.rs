@@ -23,7 +23,8 @@ use std::{
 /// Buffered pieces of an HTTP/2 body below this size, in bytes, are joined; larger ones are kept as they are.
 const JOINED_MAX: usize = 4 * 1024;
 
-/// A stream that uses up its window in less than this may be limited by it. If the round trip is longer, a larger window would hardly help.
+/// If an HTTP/2 stream uses up its flow-control window in less than this time, the window may be what limits its speed. If the round trip
+/// is longer, a larger window would hardly help.
 const WINDOW_SOON: Duration = Duration::from_secs(1);
 
 /// The receiving state that all bodies of an HTTP/2 connection share.
@@ -86,9 +87,9 @@ struct BodyStream {
 
 struct BodyStreamState {
     stream: RecvStream,
-    /// Data that arrived while the stream was not being read.
+    /// Body data that arrived while the HTTP/2 stream was not being read.
     waiting: BufferedData,
-    /// Whether the reader waits for data from the codec.
+    /// Whether the task that reads this body is waiting for data from the HTTP/2 codec.
     awaited: bool,
     /// How the body has ended, once that is known.
     end: Option<BodyEnd>,
@@ -106,7 +107,8 @@ enum BodyEnd {
 }
 
 impl BodyStreamState {
-    /// Takes the data that the codec holds, unless the reader is waiting for it. Returns whether more may arrive.
+    /// Moves the body data that the HTTP/2 codec holds into this stream's buffer, unless the body's reader is waiting for it. Returns
+    /// whether more may arrive.
     fn collect(&mut self) -> bool {
         if self.awaited || self.end.is_some() {
             return self.end.is_none();
@@ -189,7 +191,7 @@ impl BodyStreamState {
     }
 }
 
-/// Data in the order of arrival, with small pieces joined.
+/// The unread data of an HTTP/2 body in the order of arrival, with small pieces joined into one buffer.
 #[derive(Default)]
 struct BufferedData {
     pieces: VecDeque<Bytes>,

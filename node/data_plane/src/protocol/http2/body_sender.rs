@@ -10,7 +10,8 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-/// Pieces up to this size, in bytes, are sent even by a node that is out of memory: its errors, and the events of a stream.
+/// Body pieces up to this size, in bytes, are sent even while the node is out of memory, so that its error responses and streamed events
+/// still get through.
 const SMALL_PIECE: usize = 8 * 1024;
 
 /// A piece of a body that waits for the other side's window.
@@ -62,7 +63,8 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
         Self { last_piece_max: SMALL_PIECE, ..Self::new(body, stream) }
     }
 
-    /// Resets the stream if a piece waits for the window and `is_over` is true for the body. Returns whether it was reset.
+    /// Resets the HTTP/2 stream if body data is blocked by flow control and `is_over` says that the body's time is up. Returns whether it
+    /// was reset.
     pub(crate) fn reset_if_waiting(&mut self, is_over: impl FnOnce(&mut B) -> bool) -> bool {
         let resets = self.piece.is_some() && is_over(&mut self.body);
         if resets {
@@ -120,7 +122,8 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
         Poll::Ready(Ok(()))
     }
 
-    /// Sends the body, or resets the stream at a large piece if `is_out_of_memory`: the codec would keep it until the other side reads.
+    /// Sends the body on its HTTP/2 stream. If `is_out_of_memory`, a piece larger than `SMALL_PIECE` resets the stream instead, because the
+    /// codec would keep it in memory until the other side reads.
     pub(crate) fn poll_send(&mut self, cx: &mut Context<'_>, is_out_of_memory: impl Fn() -> bool) -> Poll<Result<(), SendError>> {
         loop {
             // Polled every time, so that a reset wakes this task whatever it waits for.

@@ -28,8 +28,8 @@ impl WindowBudget {
         self.is_frozen.store(is_frozen, Relaxed);
     }
 
-    /// Records whether the node is out of memory. If it is, even granted windows are filled only slowly; see
-    /// [`ReadBrake`](super::ReadBrake).
+    /// Records whether the node is out of memory. If it is, HTTP/2 connections are read only slowly, even within the flow-control windows
+    /// already granted; see [`ReadBrake`](super::ReadBrake).
     pub(crate) fn set_out_of_memory(&self, is_out_of_memory: bool) {
         self.is_out_of_memory.store(is_out_of_memory, Relaxed);
     }
@@ -39,7 +39,7 @@ impl WindowBudget {
     }
 }
 
-/// The windows of one connection. Dropping them returns their share of the budget.
+/// The flow-control window sizes of one HTTP/2 connection. Dropping this returns their growth to the node's `WindowBudget`.
 pub(crate) struct FlowControlWindows {
     pub(crate) stream: u32,
     pub(crate) connection: u32,

@@ -44,7 +44,7 @@ pub(crate) struct FrameReader {
     /// The beginning of an incomplete frame header.
     header: [u8; HEADER],
     known: usize,
-    /// The number of payload bytes before the next header.
+    /// The number of payload bytes of the current HTTP/2 frame that are left before the next frame header.
     skip: u32,
 }
 
@@ -54,7 +54,7 @@ impl FrameReader {
         Self { skip: preface, ..Self::default() }
     }
 
-    /// The number of bytes before the next header.
+    /// Returns the number of payload bytes that are left before the next HTTP/2 frame header.
     pub(crate) fn payload_left(&self) -> usize {
         self.skip as usize
     }
@@ -64,7 +64,7 @@ impl FrameReader {
         self.known == 0 && self.skip == 0
     }
 
-    /// Returns the next complete header and the bytes after it, or `None` once all of `bytes` is processed.
+    /// Returns the next complete HTTP/2 frame header and the bytes after it, or `None` once all of `bytes` is processed.
     #[inline]
     pub(crate) fn next<'a>(&mut self, bytes: &'a [u8]) -> Option<(FrameHeader, &'a [u8])> {
         let skipped = (self.skip as usize).min(bytes.len());

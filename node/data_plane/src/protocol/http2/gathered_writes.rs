@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The most bytes that are buffered for one write. They take memory only until they are sent.
 const GATHERED_MAX: usize = 32 * 1024;
 
-/// The largest write that is copied into the buffer, in bytes.
+/// The largest write of the HTTP/2 codec, in bytes, that is buffered to be sent together with others.
 const PIECE_MAX: usize = 8 * 1024;
 
 /// A stream that buffers the HTTP/2 codec's small writes. The codec has one clone, and whatever polls the codec has another for

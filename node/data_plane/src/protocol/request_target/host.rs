@@ -8,7 +8,7 @@ use std::{
     net::{Ipv4Addr, Ipv6Addr},
 };
 
-/// The longest name in DNS, as text.
+/// The maximum length of a DNS name as text, in bytes.
 const LENGTH_MAX: usize = 255;
 
 /// A host in normal form, as routes and certificates are matched.

@@ -12,7 +12,7 @@ pub(super) enum PathByte {
     Slash,
     Semicolon,
     Percent,
-    /// Not valid in a URI but often sent, and without a special meaning: it is escaped.
+    /// A byte that is not valid in a URI, but is often sent and has no special meaning. It is percent-encoded.
     Foreign,
     Control,
     Backslash,
@@ -114,7 +114,7 @@ struct PathNormaliser {
     slashes: RepeatedSlashes,
     /// The start of the last segment in `text`, after its slash.
     segment: usize,
-    /// Whether the last path segment contains something that an endpoint may take for a delimiter.
+    /// Whether the current path segment contains something that an endpoint may take for a delimiter, such as `;` or an escaped slash.
     divided: bool,
     /// Whether the last path segment was `.` or `..`, so that the slash after it is dropped, too.
     resolved: bool,
@@ -124,7 +124,7 @@ struct PathNormaliser {
     escaped_percent: bool,
     /// Whether an escaped byte may begin an overlong UTF-8 sequence.
     overlong: bool,
-    /// Whether a character is escaped that a segment may contain unescaped.
+    /// Whether the path percent-encodes a character that a segment may contain as it is, such as `%3A` for `:`.
     escaped_needlessly: bool,
 }
 
@@ -228,8 +228,8 @@ impl PathNormaliser {
     }
 }
 
-/// Characters that a segment may contain unescaped (RFC 3986, section 3.3), beside the unreserved ones. The semicolon is not among them,
-/// because the route decides about it. Most endpoints treat `%3A` and `:` alike, and some do not.
+/// Characters that a path segment may contain unescaped (RFC 3986, section 3.3), beside the unreserved ones. The semicolon is left out,
+/// because each route's settings say how it is treated. Most endpoints treat `%3A` and `:` alike, and some do not.
 pub(super) const NEEDLESSLY_ESCAPED: &[u8] = b":@!$&'()*+,=";
 
 fn unescaped(normal: &str) -> String {
@@ -257,8 +257,8 @@ fn hides_dots(segment: &str) -> bool {
     pieces.flat_map(|piece| piece.split("%2F")).flat_map(|piece| piece.split("%5C")).any(|piece| matches!(piece, "." | ".."))
 }
 
-/// Whether unescaping twice gives a reserved character, a backslash or a percent sign, about which the route decides. A control character
-/// or a dot segment is an error, because it is never escaped twice by mistake.
+/// Whether the path has a double escape, such as `%252F`, of a reserved character, a dot, a backslash or a percent sign. The route decides
+/// whether to allow that. One of a control character or a dot segment is an error, because those are never escaped twice by mistake.
 pub(super) fn hides_reserved(path: &str) -> Result<bool, TargetError> {
     let twice = |five: &[u8]| five.strip_prefix(b"%25").and_then(escaped_byte);
     let mut reserved = false;

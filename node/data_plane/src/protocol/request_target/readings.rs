@@ -74,7 +74,8 @@ impl PathReadings {
     }
 }
 
-/// The prefix that a path keeps however an endpoint decodes or normalises it. It is found without listing those interpretations.
+/// The prefix of a request path that stays the same however an endpoint decodes or normalises the path. It is computed without listing all
+/// those interpretations.
 pub(crate) struct StableStart {
     /// The prefix that all interpretations of the request path share: whole segments, without a trailing slash.
     pub(crate) prefix: String,

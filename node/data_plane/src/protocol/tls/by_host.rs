@@ -51,7 +51,8 @@ impl CertificatesByHost {
         Some(certificates.iter().min_by_key(rank).map(|certificate| certificate.key.clone()))
     }
 
-    /// Whether a request for `host` belongs on a TLS connection for `sni`. `None` if no Kubernetes object names `sni`.
+    /// Whether a request for `host` may use a TLS connection that was opened for the server name `sni`. `None` if no Kubernetes object
+    /// names `sni`.
     pub(super) fn covers(&self, sni: &str, host: &str) -> Option<bool> {
         let (own, _) = self.entry(sni)?;
         Some(self.share_connections || self.entry(host).is_none_or(|(other, _)| other == own))

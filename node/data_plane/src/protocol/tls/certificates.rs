@@ -26,7 +26,7 @@ use std::{
 #[derive(Debug)]
 pub(super) struct ServerCertificates {
     certificates: Vec<ServerCertificate>,
-    /// Positions in `certificates`, in their order, by name.
+    /// For each exact DNS name, the indices in `certificates` of those that have the name, in order.
     exact: HashMap<String, Vec<usize>>,
     /// Positions of wildcard certificates in `certificates`, by the name after `*.`.
     wildcard: HashMap<String, Vec<usize>>,

@@ -51,14 +51,14 @@ pub enum TlsError {
     /// No suite of TLS 1.2 in `ciphers` can be used with the key of this certificate.
     NoCipher {
         certificate: String,
-        /// `ECDSA` or `RSA`, as the names of suites have it.
+        /// The type of the certificate's key, `ECDSA` or `RSA`, as the names of cipher suites spell it.
         kind: &'static str,
     },
     /// A listener with TLS lists no certificate.
     NoCertificates,
     /// `client_auth` without `client_ca`: nothing could check the callers' certificates.
     NoClientCa,
-    /// Neither a name nor an address that a certificate could carry.
+    /// The TLS server name is neither a DNS name nor an IP address that a certificate could carry.
     ServerName {
         name: String,
     },

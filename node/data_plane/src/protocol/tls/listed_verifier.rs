@@ -26,7 +26,8 @@ pub(super) struct ListedCertificateVerifier {
 }
 
 impl ListedCertificateVerifier {
-    /// Accepts `certificates`, and those that `roots`, read from the same file, have signed.
+    /// Creates a verifier that accepts a server certificate if it is one of `certificates` or is signed by one of `roots`. Both come from
+    /// the same `ca` file.
     pub(super) fn new(
         certificates: Vec<CertificateDer<'static>>,
         roots: RootCertStore,

@@ -9,7 +9,7 @@ use rustls_pki_types::{
 use std::{net::IpAddr, path::Path, time::SystemTime};
 use x509_parser::{extensions::GeneralName, prelude::*, time::ASN1Time};
 
-/// A certificate chain with its key, and what is needed to know of the key's own certificate.
+/// A certificate chain with its private key, and the details of its leaf certificate.
 pub(super) struct KeyedCertificate {
     pub(super) key: CertifiedKey,
     pub(super) leaf: LeafCertificate,
@@ -23,7 +23,7 @@ pub(super) struct LeafCertificate {
     pub(super) not_after: SystemTime,
 }
 
-/// Reads a chain in any order and its key, and checks that they belong together and are valid at `wall`.
+/// Reads a certificate chain in any order and its private key, and checks that they belong together and are valid at the time `wall`.
 pub(super) fn identity(
     certificate: &Path,
     key: &Path,
@@ -110,8 +110,8 @@ fn content(file: &Path, read: ReadFile<'_>) -> Result<Vec<u8>, TlsError> {
     Ok(plain_pem(&String::from_utf8_lossy(&content)).into_bytes())
 }
 
-/// Puts each `-----BEGIN` at the start of a line, because the parser passes over other blocks without a word. They come from joining
-/// files that have a byte order mark or no last line break.
+/// Puts each `-----BEGIN` at the start of a line, because the PEM parser silently skips a block that begins elsewhere. Such blocks come
+/// from concatenating files that have a byte order mark or no final line break.
 pub(crate) fn plain_pem(text: &str) -> String {
     let lines = text.lines().map(|line| line.replace('\u{feff}', "").trim_start().replace("----------BEGIN ", "-----\n-----BEGIN ") + "\n");
     lines.collect()

@@ -15,20 +15,20 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// The default media type of a body (RFC 9110, section 8.3).
 const BYTES: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
-/// The fields of `google.api.HttpBody`.
+/// The protobuf field numbers of `google.api.HttpBody`.
 pub(super) const HTTP_BODY_TYPE: u32 = 1;
 pub(super) const HTTP_BODY_DATA: u32 = 2;
 
 /// The format in which the messages of a server-streaming gRPC call are sent to an HTTP caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum StreamForm {
-    /// A JSON array.
+    /// One JSON array with an element for each gRPC message.
     Array,
     /// Newline-delimited JSON: one gRPC message in each line.
     Lines,
-    /// Server-sent events.
+    /// Server-sent events, one for each gRPC message.
     Events,
-    /// The bytes of `google.api.HttpBody` one after the other.
+    /// The raw data of each `google.api.HttpBody` message, concatenated.
     Raw,
 }
 
@@ -79,7 +79,7 @@ pub enum BadAnswer {
     NotJson(NotJson),
     /// The call ended without a status.
     NoStatus,
-    /// A stream of raw bytes has failed or ended early. Its format has no way to tell an error from data.
+    /// The gRPC stream has ended in the middle of a message, or has failed while it is sent as raw bytes, which cannot carry an error.
     Partial,
     /// The gRPC method is defined to return one message, and the endpoint has sent none or several.
     Count,
@@ -157,7 +157,7 @@ impl GrpcCall {
     }
 }
 
-/// The last value of a field that is a text, bytes or a message. Empty if it has none.
+/// Returns the last value of the protobuf field `number`, which is a string, bytes or a message. Empty if the field is absent.
 fn last_bytes(number: u32, message: &[u8]) -> Result<&[u8], BadAnswer> {
     let (mut rest, mut last) = (message, &[][..]);
     while let Some((found, value)) = next_field(&mut rest).map_err(NotJson::from)? {
@@ -170,7 +170,7 @@ fn last_bytes(number: u32, message: &[u8]) -> Result<&[u8], BadAnswer> {
     Ok(last)
 }
 
-/// The content of a `google.api.HttpBody`.
+/// Extracts the body and the content type from an encoded `google.api.HttpBody`.
 fn raw_body(message: &[u8]) -> Result<Translated, BadAnswer> {
     let kind = last_bytes(HTTP_BODY_TYPE, message)?;
     Ok(Translated {
@@ -179,7 +179,7 @@ fn raw_body(message: &[u8]) -> Result<Translated, BadAnswer> {
     })
 }
 
-/// Collects the answer of a method that sends one message.
+/// Collects the response of a gRPC method that returns a single message.
 pub(crate) struct SingleMessage {
     messages: MessageReader,
     message: Option<Bytes>,
@@ -214,7 +214,7 @@ impl GrpcCall {
         SingleMessage::new(self.options.message_max, coding)
     }
 
-    /// The response, once a call of a method that sends one message has ended.
+    /// Builds the HTTP response from the message and the status of a finished gRPC call that returns a single message.
     pub(crate) fn answer(&self, message: SingleMessage, status: &GrpcStatus) -> Result<WholeAnswer, BadAnswer> {
         if !status.is_ok() {
             return Ok(self.failure(status));
@@ -230,13 +230,13 @@ impl GrpcCall {
     }
 }
 
-/// Translates the messages of a stream, each as soon as it has come.
+/// Translates the response messages of a server-streaming gRPC call for an HTTP caller, each as soon as it has arrived.
 pub(crate) struct AnswerStream {
     call: GrpcCall,
     messages: MessageReader,
     form: StreamForm,
     has_begun: bool,
-    /// The type that came with the first message. Only bodies of `google.api.HttpBody` have one.
+    /// The content type from the first gRPC response message. Only a `google.api.HttpBody` has one.
     content_type: Option<HeaderValue>,
     /// Why a gRPC response message could not be translated, and the translation of the valid ones that came with it. Both are for
     /// [`Self::break_off`].
@@ -252,8 +252,8 @@ impl AnswerStream {
         self.content_type.clone().unwrap_or_else(|| self.form.content_type())
     }
 
-    /// Takes bytes from the endpoint, and returns the translation of the complete messages, if any. It may be only the first part: a call
-    /// without new bytes returns more.
+    /// Takes bytes of the gRPC response, and returns the translation of the messages that are complete, if any. The output of one call is
+    /// limited, so call it again with empty `data` to get the rest.
     pub(crate) fn push(&mut self, data: &[u8]) -> Result<Bytes, BadAnswer> {
         self.messages.push(data);
         let mut text = BytesMut::new();
@@ -297,7 +297,8 @@ impl AnswerStream {
         Ok(text.freeze())
     }
 
-    /// Returns the error to send before the response is aborted. A JSON array is left open, so that no reader takes it for complete.
+    /// Returns the last bytes to send before a streamed response is aborted, which report the error. A JSON array is left open, so that no
+    /// reader takes it for complete.
     pub(crate) fn break_off(&mut self, why: &str) -> Bytes {
         let (status, mut text) = match self.failure.take() {
             Some((failure, text)) => (failure.status(), text),

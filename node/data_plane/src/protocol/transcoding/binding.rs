@@ -93,7 +93,7 @@ impl Binding {
         ))
     }
 
-    /// Whether the body is taken as it is, and is no JSON.
+    /// Whether the request body is passed on as raw bytes in a `google.api.HttpBody`, instead of being parsed as JSON.
     pub(super) fn is_request_raw(&self) -> bool {
         match &self.body {
             BoundBody::None => false,

@@ -34,7 +34,8 @@ pub(crate) struct ConnectForm {
     pub(crate) is_stream: bool,
     /// The encoding of the messages. `None` if shoal does not know it.
     codec: Option<Codec>,
-    /// Whether the request declares itself a Connect call. Others that look like one are Connect calls only at the path of a method.
+    /// Whether the request identifies itself as a Connect call, by a protocol version or a `connect+` content type. One that only looks
+    /// like a Connect call counts as one only if its path is that of a gRPC method.
     pub(crate) is_declared: bool,
 }
 
@@ -104,7 +105,7 @@ pub(crate) fn connect_timeout(headers: &HeaderMap) -> Result<Option<Duration>, C
 #[derive(Clone)]
 pub(crate) struct ConnectCall {
     form: ConnectForm,
-    /// The gRPC call by which JSON messages are translated. `None` for binary messages.
+    /// The gRPC method whose definition is used to translate JSON messages. `None` for binary messages, which need no translation.
     json: Option<GrpcCall>,
     /// The size limit of a message, in bytes.
     message_max: usize,
@@ -153,12 +154,12 @@ impl ConnectCall {
         Ok(RequestStream::of_envelopes(self.clone(), MessageReader::new(self.message_max).unpacking(Some(coding))))
     }
 
-    /// The message for the endpoint, from the body of a POST.
+    /// Converts the body of a unary Connect POST into the gRPC message for the endpoint.
     pub(crate) fn encode_body(&self, body: Bytes, headers: &HeaderMap) -> Result<Bytes, CallRefusal> {
         self.encode(body, coding(headers.get(header::CONTENT_ENCODING).map(HeaderValue::as_bytes))?)
     }
 
-    /// The message for the endpoint, from the query of a GET.
+    /// Converts the `message` query parameter of a Connect GET into the gRPC message for the endpoint.
     pub(crate) fn encode_query(&self, query: &str) -> Result<Bytes, CallRefusal> {
         let wrong = |why: &str| CallRefusal::Content(format!("the parameter `message` {why}"));
         let text = parameter(query, "message").ok_or_else(|| wrong("is missing"))?;
@@ -177,7 +178,7 @@ impl ConnectCall {
         Ok(framed.into())
     }
 
-    /// Appends a message as gRPC sends it.
+    /// Appends a Connect message to `to` as a length-prefixed gRPC message, translating it from JSON if needed.
     pub(super) fn append_message(&self, message: &[u8], to: &mut Vec<u8>) -> Result<(), CallRefusal> {
         let begin = framing::begin(to);
         match &self.json {

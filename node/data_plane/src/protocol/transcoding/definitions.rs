@@ -115,7 +115,7 @@ impl Definitions {
         Err(DefinitionError { place: None, message })
     }
 
-    /// Where a method is defined, if its file was compiled here.
+    /// Returns the file, line and column at which a gRPC method is defined, if shoal has compiled its `.proto` file itself.
     pub(super) fn place(&self, method: &MethodDescriptor) -> Option<SourceLocation> {
         let file = method.parent_file();
         let path = self.paths.get(file.name())?;
@@ -125,13 +125,13 @@ impl Definitions {
         Some(SourceLocation { file: Arc::new(path.clone()), line: number(0)?, column: number(1)? })
     }
 
-    /// Adds the types by which services describe errors, where the definitions do not have their own.
+    /// Adds `google.rpc.Status` and its error detail types to the protobuf definitions, unless they already have them.
     fn add_error_details(&mut self) {
         self.add_built_in(STATUS, "google.rpc.Status");
         self.add_built_in(ERROR_DETAILS, "google.rpc.ErrorInfo");
     }
 
-    /// Adds a built-in file with its imports, unless the definitions have this message of it.
+    /// Adds the bundled `.proto` file `name` with its imports, unless the definitions already have `message`, a type from that file.
     fn add_built_in(&mut self, name: &str, message: &str) {
         if self.pool.get_message_by_name(message).is_some() {
             return;
@@ -229,7 +229,8 @@ impl SourceReader<'_> {
         Ok(())
     }
 
-    /// Why a file cannot be parsed. The compiler does not know editions, and takes their first word for a mistake.
+    /// Converts the parse error of a `.proto` file. The compiler takes the keyword `edition` for a syntax error, so that error is replaced
+    /// by advice to compile the file with `protoc`.
     fn unparsed(&self, error: &Error) -> DefinitionError {
         let mut error = located(error, &self.paths);
         if error.message.ends_with("found 'edition'") {
@@ -250,7 +251,8 @@ impl SourceReader<'_> {
         error
     }
 
-    /// Looks for an import. If there is none, the compiler says so, with the place of the import.
+    /// Finds and reads an imported `.proto` file. Returns `None` for a well-known file that the compiler has itself, and for a missing
+    /// file, which the compiler then reports with the location of the import.
     fn find(&self, name: &str) -> Result<Option<(PathBuf, Vec<u8>)>, DefinitionError> {
         if name.starts_with(WELL_KNOWN) && GoogleFileResolver::new().open_file(name).is_ok() {
             return Ok(None);

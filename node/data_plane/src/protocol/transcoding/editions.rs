@@ -12,13 +12,13 @@ const IMPLICIT: u16 = 1000;
 /// The reserved name that is appended to a closed enum, to mark it after its protobuf edition is rewritten as proto2.
 const CLOSED: &str = "(closed)";
 
-/// The numbers of the editions 2023 and 2024, which have the same defaults for all that matters here.
+/// The values of protobuf's `Edition` enum for the editions 2023 and 2024. Their defaults are the same for all features that shoal uses.
 const EDITIONS: [u64; 2] = [1000, 1001];
 
 /// How deep definitions of messages may be nested.
 const DEPTH_MAX: usize = 100;
 
-/// The numbers of fields and values in `descriptor.proto`.
+/// The field numbers of `FileDescriptorProto` in protobuf's `descriptor.proto`.
 mod file {
     pub(super) const NAME: u32 = 1;
     pub(super) const MESSAGE: u32 = 4;
@@ -64,7 +64,7 @@ pub(super) fn has_presence(field: &FieldDescriptor) -> bool {
         && field.field_descriptor_proto().options.as_ref().is_none_or(|options| options.ctype != Some(IMPLICIT.into()))
 }
 
-/// Whether an enum of an edition takes no numbers but those of its values.
+/// Whether an enum from a file with a protobuf edition is closed, that is, accepts only the numbers that it declares.
 pub(super) fn is_closed(values: &EnumDescriptor) -> bool {
     values.enum_descriptor_proto().reserved_name.last().is_some_and(|name| name == CLOSED)
 }
@@ -74,16 +74,16 @@ pub(super) fn lacks_value(kind: &Kind, number: i32) -> bool {
     matches!(kind, Kind::Enum(values) if values.get_value(number).is_none() && is_closed(values))
 }
 
-/// A descriptor set without editions.
+/// A protobuf `FileDescriptorSet` in which the files that had an edition are rewritten as proto2.
 pub(super) struct RewrittenSet {
     pub(super) encoded: Vec<u8>,
-    /// Whether a file has `import option`. The set need not have such an import.
+    /// Whether a `.proto` file has an `import option` statement. The file that it imports may be missing from the descriptor set.
     pub(super) has_option_imports: bool,
 }
 
 pub(super) enum EditionError {
     Malformed,
-    /// The file is written in something else than proto2, proto3 and [`EDITIONS`].
+    /// The `.proto` file's syntax is not proto2, proto3 or one of the supported [`EDITIONS`].
     Unknown {
         file: String,
     },

@@ -21,7 +21,7 @@ pub(super) struct FieldPath {
 }
 
 impl FieldPath {
-    /// Looks the fields up by their names in the file or in JSON. `Err` says what is wrong.
+    /// Resolves a dotted field path such as `book.name` within `message`, by `.proto` names or JSON names. `Err` says what is wrong.
     pub(super) fn resolve(message: &MessageDescriptor, path: &str) -> Result<Self, String> {
         let mut message = message.clone();
         let mut parents = Vec::new();
@@ -46,7 +46,7 @@ impl FieldPath {
         &self.field
     }
 
-    /// All fields, from the outermost on.
+    /// Returns the protobuf fields along this path, from the outermost to the innermost.
     pub(super) fn fields(&self) -> impl Iterator<Item = &FieldDescriptor> {
         self.parents.iter().chain([&self.field])
     }
@@ -58,8 +58,8 @@ impl FieldPath {
         !self.field.is_list() && self.field.kind().as_message().is_none_or(is_single)
     }
 
-    /// Appends the field with this value to a message. What comes later wins, or is added if the field is repeated. `Err` says why the text
-    /// is no value of the field.
+    /// Parses `text` as this field's value, and appends it to an encoded protobuf message. It overrides an earlier value, or adds an
+    /// element if the field is repeated. `Err` says why the text is not a valid value.
     pub(super) fn append(&self, text: &str, to: &mut Vec<u8>) -> Result<(), String> {
         if self.field.is_map() {
             return Err(format!("name a key of the map, as in `{}[key]`", self.field.name()));

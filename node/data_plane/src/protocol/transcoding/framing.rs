@@ -13,7 +13,7 @@ pub(super) fn begin(to: &mut Vec<u8>) -> usize {
     to.len()
 }
 
-/// Writes the length of what was appended since [`begin`]. False if it is more than `max` bytes.
+/// Fills in the length prefix of the gRPC message that was appended since [`begin`]. Returns `false` if it has more than `max` bytes.
 pub(super) fn end(begin: usize, max: usize, to: &mut [u8]) -> bool {
     let length = to.len() - begin;
     if length > max {
@@ -49,7 +49,7 @@ impl MessageReader {
         Self { received: BytesMut::new(), message_max, coding: None }
     }
 
-    /// Unpacks the messages that are compressed. They may have `message_max` bytes before and after.
+    /// Makes the reader decompress gRPC messages with `coding`. `message_max` limits both their compressed and their decompressed size.
     pub(super) fn unpacking(self, coding: Option<MessageCoding>) -> Self {
         Self { coding, ..self }
     }
@@ -97,7 +97,7 @@ impl MessageLengths {
         Self { message_max, prefix: Vec::with_capacity(GrpcPrefix::SIZE), left: 0 }
     }
 
-    /// Whether no message that begins in these bytes is too long.
+    /// Scans the next bytes of a gRPC stream, and returns `false` if a length prefix in them exceeds `message_max`.
     pub(super) fn are_within_bound(&mut self, mut data: &[u8]) -> bool {
         loop {
             let passed = self.left.min(data.len());

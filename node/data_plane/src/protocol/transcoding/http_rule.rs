@@ -9,7 +9,7 @@ pub(super) struct HttpRule {
     /// The HTTP method of the rule. `None` matches all.
     pub(super) method: Option<Method>,
     pub(super) path: String,
-    /// The field that the body becomes: `*` for the whole message, empty for none.
+    /// The request message's field that the HTTP body maps to: `*` for the whole message, empty for none.
     pub(super) body: String,
     /// The field that becomes the body of the response. Empty for the whole message.
     pub(super) response_body: String,

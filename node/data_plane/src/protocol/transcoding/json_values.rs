@@ -42,7 +42,7 @@ enum Place {
     Escape(usize),
 }
 
-/// Which part of an array comes next, if there is one around the values.
+/// The position within the JSON array that may enclose the values of a streamed request body: which part of it comes next.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ArrayPart {
     Unknown,
@@ -58,7 +58,7 @@ impl JsonValues {
         Self { shape, value_max, value: Vec::new(), place: Place::Between, array: ArrayPart::Unknown }
     }
 
-    /// Whether nothing but white space has come.
+    /// Whether the request body has contained nothing but white space so far.
     pub(super) fn is_blank(&self) -> bool {
         self.array == ArrayPart::Unknown
     }
@@ -75,7 +75,7 @@ impl JsonValues {
         if has_ended && is_open { Err(ValueError::Incomplete) } else { Ok(None) }
     }
 
-    /// Returns how many bytes were read, and whether a value is complete with them.
+    /// Scans `data` for the end of the current JSON value. Returns how many bytes were consumed, and whether they complete the value.
     fn scan(&mut self, data: &[u8]) -> Result<(usize, bool), ValueError> {
         for (at, &byte) in data.iter().enumerate() {
             match self.place {

@@ -327,7 +327,8 @@ impl JsonWriter {
         });
     }
 
-    /// Appends a `google.protobuf.Any` as JSON. One of an unknown type keeps its bytes, so that the rest of the message can be read.
+    /// Appends a `google.protobuf.Any` as JSON. If its type is unknown, its content is written as base64, so that the rest of the message
+    /// can still be translated.
     fn any(&mut self, pool: &DescriptorPool, data: &[u8], to: &mut Vec<u8>) -> Result<(), NotJson> {
         let (mut url, mut content, mut rest) = ("", &[][..], data);
         while let Some((number, value)) = next_field(&mut rest)? {
@@ -459,7 +460,7 @@ fn drop_replaced_entries(mut keys: Vec<KeyPlace>, to: &mut Vec<u8>) {
     to.truncate(end);
 }
 
-/// Appends a comma, except after the bracket that opens.
+/// Appends a comma to the JSON output, unless its last byte is the opening bracket `open`.
 fn comma(open: u8, to: &mut Vec<u8>) {
     if to.last() != Some(&open) {
         to.push(b',');
@@ -509,7 +510,8 @@ fn enumeration(values: &prost_reflect::EnumDescriptor, number: i32, to: &mut Vec
     }
 }
 
-/// Appends a number, without a fraction if it has none: `1` instead of `1.0`. `short` is the same number in 32 bits, if it came so.
+/// Appends a JSON number, without a fraction if it has none: `1` instead of `1.0`. `short` is the same number as an `f32`, if that was its
+/// original type.
 fn float(value: f64, short: Option<f32>, to: &mut Vec<u8>) {
     /// 2^53, up to which an `f64` represents every integer exactly.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;

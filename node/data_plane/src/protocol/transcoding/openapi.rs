@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// The nesting depth up to which message fields are listed as query parameters in the OpenAPI document.
 const PARAMETER_DEPTH: usize = 3;
 
-/// The schema of every error of a service.
+/// The protobuf message whose OpenAPI schema describes every error response of a gRPC service.
 const STATUS: &str = "google.rpc.Status";
 
 /// An HTTP method and path, with the gRPC method that they call, as strings.
@@ -139,14 +139,14 @@ fn reference(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
-/// The comment before a definition, if its file was compiled here.
+/// Returns the comment above a definition in a `.proto` file, if the file's descriptor has source information.
 fn comment(file: &FileDescriptor, path: &[i32]) -> Option<String> {
     let locations = &file.file_descriptor_proto().source_code_info.as_ref()?.location;
     let text = locations.iter().find(|location| location.path == path)?.leading_comments.as_ref()?;
     Some(text.trim()).filter(|text| !text.is_empty()).map(str::to_string)
 }
 
-/// The schemas of messages and enums, by their full names.
+/// The OpenAPI schemas of protobuf messages and enums, by their full names.
 struct Schemas {
     proto_names: bool,
     found: BTreeMap<String, Value>,

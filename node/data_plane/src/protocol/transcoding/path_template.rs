@@ -20,10 +20,10 @@ pub(super) enum TemplateSegment {
     Rest,
 }
 
-/// The segments of a path that are the value of a field.
+/// A variable of a path template, such as `{name=shelves/*}`: the range of path segments that becomes the value of a protobuf field.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct TemplateCapture {
-    /// The field's path, such as `book.name`.
+    /// The dotted path of the protobuf field that the variable sets, such as `book.name`.
     pub(super) field: String,
     first: SegmentPlace,
     end: SegmentPlace,
@@ -126,7 +126,7 @@ impl PathTemplate {
 }
 
 impl TemplateCapture {
-    /// The value of the field, from the segments of a path. `None` if it is not UTF-8.
+    /// Returns the percent-decoded value of this template variable, from the segments of a request's path. `None` if it is not UTF-8.
     pub(super) fn value(&self, segments: &[&str]) -> Option<String> {
         let captured = segments.get(self.range(segments)?)?;
         percent_decoded(&captured.join("/"), if self.is_single { Escapes::All } else { Escapes::ButSlashes })

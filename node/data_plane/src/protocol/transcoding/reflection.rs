@@ -28,7 +28,7 @@ const FILE_BY_NAME: u32 = 3;
 const FILE_WITH_SYMBOL: u32 = 4;
 const LIST_SERVICES: u32 = 7;
 
-/// The fields of a file's descriptor that are used.
+/// The field numbers of protobuf's `FileDescriptorProto` that shoal uses.
 const FILE_PACKAGE: u32 = 2;
 const FILE_SERVICE: u32 = 6;
 
@@ -171,7 +171,7 @@ impl ReflectionDialogue {
     }
 }
 
-/// The text in a field of a message. Empty if it has none.
+/// Returns the string field `number` of an encoded protobuf message. Empty if the field is absent.
 fn text_of(message: &[u8], number: u32) -> String {
     String::from_utf8_lossy(last_part(message, number).ok().flatten().unwrap_or_default()).into_owned()
 }

@@ -84,7 +84,7 @@ impl RequestStream {
         self.has_ended
     }
 
-    /// The next messages, as gRPC sends them. `None` if there are none before further bytes have come.
+    /// Returns the next batch of length-prefixed gRPC messages. `None` if there are none until more of the request body has arrived.
     pub(crate) fn next(&mut self) -> Result<Option<Bytes>, CallRefusal> {
         if let BodyForm::Grpc(lengths) = &mut self.form {
             let data = std::mem::take(&mut self.unread);

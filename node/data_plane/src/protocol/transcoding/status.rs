@@ -21,9 +21,9 @@ const DETAILS_FIELD: u32 = 3;
 pub(crate) const DEADLINE_EXCEEDED: u32 = 4;
 /// The gRPC status code for a call that has exceeded a limit.
 pub(super) const RESOURCE_EXHAUSTED: u32 = 8;
-/// The code for an answer that cannot be understood.
+/// The gRPC status code for a response that cannot be understood.
 pub(super) const INTERNAL: u32 = 13;
-/// The code for an endpoint that is not there any more.
+/// The gRPC status code for a call whose endpoint has become unreachable.
 pub(crate) const UNAVAILABLE: u32 = 14;
 
 /// The status of a call (`google.rpc.Status`).
@@ -107,7 +107,7 @@ impl GrpcStatus {
         StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
-    /// The status as JSON, with its details. Those of an unknown type keep their bytes.
+    /// Returns the gRPC status as JSON, with its details. The content of a detail of an unknown type is written as base64.
     pub(super) fn to_json(&self, pool: &DescriptorPool, options: WriteOptions) -> Vec<u8> {
         let mut json =
             format!("{{\"code\":{},\"message\":{},\"details\":[", self.code, serde_json::Value::from(&*self.message)).into_bytes();

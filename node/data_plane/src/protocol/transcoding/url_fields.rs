@@ -62,7 +62,7 @@ impl GrpcCall {
         Ok(())
     }
 
-    /// Whether two parameters name one field, or one of them a part of the other, as `flag.value` does of a wrapper `flag`.
+    /// Whether two query parameter names refer to the same protobuf field, or one to a part of the other, as `flag.value` does for `flag`.
     pub(crate) fn is_same_field(&self, one: &str, other: &str) -> bool {
         let input = self.binding.method.input();
         let [(one, own_key), (other, other_key)] = [one, other].map(with_key);
@@ -92,7 +92,7 @@ pub(crate) fn usual_json_name(name: &str) -> String {
     words.next().map(String::from).into_iter().chain(words.map(capital)).collect()
 }
 
-/// The members of each `oneof` that a query has given a value. Of two, a service would see only the later one.
+/// Tracks which member of each protobuf `oneof` the query has set. If it set two, the service would see only the later one.
 #[derive(Default)]
 struct Choices {
     /// An id for each nested protobuf message, by the id of its parent message and its field number there. The outermost has 0.

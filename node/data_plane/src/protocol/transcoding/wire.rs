@@ -87,7 +87,7 @@ fn varint(data: &mut &[u8]) -> Result<u64, Malformed> {
     prost::encoding::decode_varint(data).map_err(|_| Malformed)
 }
 
-/// The values of a field that is a text, bytes or a message.
+/// Returns all values of the field number `wanted` in an encoded protobuf message. The field is a string, bytes or a message.
 pub(super) fn parts(mut message: &[u8], wanted: u32) -> Result<Vec<&[u8]>, Malformed> {
     let mut found = Vec::new();
     while let Some((number, value)) = next_field(&mut message)? {
@@ -158,7 +158,7 @@ pub(super) fn end_message(field: &FieldDescriptor, begin: usize, to: &mut Vec<u8
     }
 }
 
-/// Begins a value that its length precedes. The result is for [`end_length`].
+/// Begins a length-delimited protobuf value by reserving a byte for its length. Pass the returned offset to [`end_length`].
 pub(super) fn begin_length(to: &mut Vec<u8>) -> usize {
     to.push(0);
     to.len()
@@ -309,7 +309,7 @@ pub(super) enum WellKnown {
     Value,
     List,
     Empty,
-    /// A message around one scalar, which may then be absent.
+    /// A wrapper type such as `google.protobuf.Int32Value`: a message around one scalar, so that the scalar can be absent.
     Wrapper,
     /// The protobuf types that are strings in JSON: `Timestamp`, `Duration` and `FieldMask`.
     Text,

@@ -15,7 +15,8 @@ impl QueueFiles {
         Ok((chunk.records.iter().filter_map(|record| Some((record.at, Message::decode(&record.message)?))).collect(), chunk.next))
     }
 
-    /// Replays or discards the next dead letters before `end`, or only the one with this id. Returns their number and the next position.
+    /// Replays or discards one chunk of the dead letters between `from` and `end`, or only the one with `id` among them. Returns their
+    /// number and the position to continue from.
     pub(in crate::queues) fn take_dead(
         &mut self,
         (from, end): (Position, Position),
@@ -41,8 +42,8 @@ impl QueueFiles {
         Ok((letters.len() as u64, next))
     }
 
-    /// Deletes the next waiting messages before `end`, or the one with this id among them. Returns their number and the next position. A
-    /// message that is being delivered may still arrive.
+    /// Deletes one chunk of the waiting messages between `from` and `end`, or only the one with `id` among them. Returns their number and
+    /// the position to continue from. A message that is being delivered may still reach its service.
     pub(in crate::queues) fn remove_waiting(
         &mut self,
         (from, end): (Position, Position),
@@ -76,7 +77,8 @@ impl QueueFiles {
         Ok(true)
     }
 
-    /// Removes messages that were moved to another queue, which now counts them as accepted in place of this one.
+    /// Removes messages that were moved to another queue, and subtracts them from this queue's count of accepted messages, because the
+    /// other queue counts them now.
     pub(crate) fn hand_over(&mut self, is_dead: bool, positions: &[Position]) -> io::Result<()> {
         for at in positions {
             // It may have been delivered or deleted meanwhile.

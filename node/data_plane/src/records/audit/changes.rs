@@ -8,7 +8,8 @@ use serde_json::{Map, Value, json};
 /// into a replicated record.
 const VALUE_MAX: usize = 500;
 
-/// JSON such as `{"plan": {"from": "silver", "to": "gold"}}`. Values without `from` and `to` only describe the command.
+/// What an admin command has changed, for the audit log, as JSON such as `{"plan": {"from": "silver", "to": "gold"}}`. Values without
+/// `from` and `to` only describe the command.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AuditChanges(pub(super) Map<String, Value>);
 
@@ -33,7 +34,8 @@ impl AuditChanges {
         self
     }
 
-    /// Returns those of `members` that differ between two objects. A missing member equals an empty one.
+    /// Compares the named `members` of two JSON objects, and returns the old and new values of those that differ, or `None` if none does. A
+    /// missing member equals an empty one.
     pub(crate) fn between(before: &Value, after: &Value, members: &[&str]) -> Option<Self> {
         let value = |of: &Value, name: &str| match &of[name] {
             Value::String(text) if text.is_empty() => Value::Null,

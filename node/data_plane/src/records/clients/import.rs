@@ -30,8 +30,8 @@ use std::{
     time::SystemTime,
 };
 
-/// Expiries that differ by less count as the same, in milliseconds. Kong gives the remaining seconds, from which the time follows a little
-/// differently each time.
+/// An import treats two expiry times of an API key as equal if they differ by less than this, in milliseconds. Kong exports the remaining
+/// seconds, so the computed time varies a little between imports.
 const EXPIRY_TOLERANCE: u64 = 60_000;
 
 /// What an import of API keys would write, and what it does to each key.
@@ -46,7 +46,8 @@ pub struct ImportPlan {
 #[derive(Clone)]
 enum KeyOwner {
     Client(RecordId),
-    /// A client of this name was revoked, and no other has the name. An import does not create one, because the operator wanted it gone.
+    /// The client of this name was revoked, and no newer one has the name. An import does not create it again, because an operator wanted
+    /// it gone.
     Revoked,
 }
 

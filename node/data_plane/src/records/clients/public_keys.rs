@@ -14,10 +14,10 @@ use cluster::replica::{RecordEdit, RecordKind};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The size limit of a client's public keys as submitted, in bytes. A record has room for twice as much.
+/// The size limit of a client's public keys as submitted, in bytes. The client's replicated record has room for twice as much.
 const LENGTH_MAX: usize = 8 * 1024;
 
-/// Members of a key (RFC 7518) that only its owner may know.
+/// The members of a JSON Web Key that hold private or secret key material (RFC 7518).
 const PRIVATE: [&str; 8] = ["d", "p", "q", "dp", "dq", "qi", "oth", "k"];
 
 /// Stores the public keys of a client in place of earlier ones, and creates the client if there is none.

@@ -23,8 +23,8 @@ const LASTS: Duration = Duration::from_secs(12 * 60 * 60);
 /// The most valid admin API sign-in tokens of one user on one node. A further one ends the oldest.
 const TOKENS_MAX: u32 = 32;
 
-/// The most replicated token records that a sign-in to the admin API searches for a free id. More than [`TOKENS_MAX`], because a record
-/// whose token was revoked by hand cannot be used again.
+/// How many token ids a sign-in to the admin API tries in search of a free one. More than [`TOKENS_MAX`], because the id of a token that
+/// was revoked by hand cannot be used again.
 const RECORDS_MAX: u32 = 1_000;
 
 /// Creates a token for a user who has just shown the password.
@@ -46,8 +46,8 @@ pub fn sign_in(
     store_key(records, vec![first(&generated, &proof, &terms, context.author)], &generated)
 }
 
-/// Chooses the id for a user's new sign-in token: one without a valid token, or else that of the oldest token. Nodes use different ids, so
-/// that they do not replace each other's tokens while they are disconnected.
+/// Chooses the id for a user's new sign-in token: an unused id or that of an expired token, or else that of the oldest token. Nodes use
+/// different ids, so that they do not replace each other's tokens while they are disconnected.
 fn free_id(records: &ReplicatedRecords, user: RecordId) -> Result<ApiKeyId, ChangeError> {
     let mut oldest: Option<(u64, ApiKeyId)> = None;
     let mut valid = 0;

@@ -52,7 +52,7 @@ pub(super) fn token_owner(name: &str) -> RecordId {
     RecordId::of(RecordKind::CLIENT, format!("{OPERATOR_ENV}/token/{name}").as_bytes())
 }
 
-/// Refuses the operator names that the audit log uses for the token of `[admin]` and for other nodes.
+/// Refuses an operator name that is reserved, because the audit log uses it for the token in `[admin]` or for other nodes.
 pub(super) fn check_operator_name(name: &str) -> Result<(), ChangeError> {
     if [OPERATOR_ENV, PEER].contains(&name) {
         return Err(ChangeError::Invalid(format!("`{name}` is reserved for the token of [admin] and for other nodes; use another name")));

@@ -53,7 +53,8 @@ pub fn create(
     apply_edits(records, vec![edit], id, changed_user)
 }
 
-/// Changes a user. `password` is the hash of the change's password; with it, a client without one becomes a user.
+/// Changes a user. `password` is the hash of the new password, if `change` sets one. Setting a password turns a client without one into a
+/// user.
 pub fn change(
     records: &ReplicatedRecords,
     name: &str,

@@ -9,12 +9,13 @@ const LENGTH_MIN: usize = 8;
 /// The maximum length of a password, in bytes.
 const LENGTH_MAX: usize = 256;
 
-/// Bounds of a stored hash, whose check would otherwise take any time and memory. Ours has 19 MiB and 2 passes.
+/// The limit on the memory cost of a stored Argon2 hash, in KiB; `PASSES_MAX` limits its passes. Without them, checking a password could
+/// take any amount of memory and time. shoal's own hashes use 19 MiB and 2 passes.
 const MEMORY_MAX_KIB: u32 = 128 * 1024;
 const PASSES_MAX: u32 = 8;
 
-/// A dummy password hash. Compared where there is no password to compare with, so that this takes as long. Nobody knows a password that has
-/// this hash.
+/// A dummy password hash. It is checked where a login has no real hash, so that the login takes as long as with one. Nobody knows a
+/// password that has this hash.
 pub(super) const STAND_IN: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
 /// Hashes a new password, which takes about 20 milliseconds. For an invalid password, the error states the rules that it has to meet.
@@ -35,7 +36,7 @@ pub(super) fn is_right(hash: &str, password: &[u8]) -> bool {
     Argon2::default().verify_password(&normalize(password), &hash).is_ok()
 }
 
-/// Whether any password can be right for this hash.
+/// Whether a stored password hash is well-formed and within the cost limits. Otherwise no password can match it.
 pub(super) fn is_usable(hash: &str) -> bool {
     parse(hash).is_some()
 }

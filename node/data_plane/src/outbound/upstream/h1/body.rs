@@ -12,7 +12,7 @@ const EXTENSIONS_MAX: usize = 16 * 1024;
 const TRAILERS_MAX: usize = 16 * 1024;
 const TRAILER_FIELDS_MAX: usize = 64;
 
-/// The part of a body that is still to come.
+/// The decoder of an HTTP/1.1 response body: how the body is delimited, and how much of it is still to come.
 #[derive(Debug)]
 pub(super) enum BodyDecoder {
     Done,

@@ -22,7 +22,8 @@ pub(crate) const RESPONSE_FIELDS_MAX: usize = 1_000;
 /// The number of header fields that are parsed on the stack. A head with more is parsed again, with a table on the heap.
 const USUAL_FIELDS: usize = 200;
 
-/// Room for the fields that shoal adds to most responses: the request's id, and what is left of its limits.
+/// The spare capacity of a response's header map, for the headers that shoal adds to most responses: the request id, and what is left of
+/// the rate limits.
 const ADDED_ROOM: usize = 3;
 
 /// The head of a request as it is sent to an endpoint.
@@ -159,11 +160,11 @@ pub(super) struct ResponseHead {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ResponseHeadError {
     Malformed(httparse::Error),
-    /// More bytes or fields than shoal takes.
+    /// The response head has more bytes or header fields than shoal accepts.
     TooLarge,
     /// Too many interim responses.
     Interim,
-    /// An upgrade that the request did not ask for, or to a protocol that carries HTTP.
+    /// The response switches protocols although the request did not ask for it, or switches to a protocol that carries HTTP.
     Upgrade,
     /// `Content-Length` is not a number, or there are several.
     Length,
@@ -197,8 +198,8 @@ struct BodyLengthFields {
 }
 
 impl BodyLengthFields {
-    /// Reads one response header, and returns whether it is of any further use. Those that concern only this connection would be removed
-    /// from the response anyway.
+    /// Notes what one response header says about the body's length or the connection, and returns whether to keep the header. Those that
+    /// concern only this connection would be removed from the response anyway.
     fn read(&mut self, name: &HeaderName, value: &[u8]) -> Result<bool, ResponseHeadError> {
         match name.as_str() {
             "content-length" => {

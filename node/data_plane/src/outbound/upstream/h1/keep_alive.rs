@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
-/// A connection is not reused within this time before the endpoint closes it, because the request has to arrive before that.
+/// An idle connection is no longer reused this long before the endpoint's `Keep-Alive` timeout, so that a request arrives before the
+/// endpoint closes it.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// Returns how long the connection may be idle and still be reused; zero if it must not be reused. `None` if the field has no known
-/// parameter.
+/// Parses a `Keep-Alive` header into how long the connection may be idle and still be reused; zero if it must not be reused. `None` if the
+/// header has no known parameter.
 pub(super) fn idle_max(value: &[u8]) -> Option<Duration> {
     let mut shortest = None;
     for parameter in value.split(|byte| matches!(byte, b',' | b';')) {

@@ -19,7 +19,7 @@ const READ_MAX: usize = 128 * 1024;
 const COPIED_MAX: usize = 8 * 1024;
 
 thread_local! {
-    /// The read buffer, shared by all connections of the thread, one at a time.
+    /// The buffer for reads from endpoints. All connections of the thread share it, and use it one at a time.
     static BUFFER: RefCell<BytesMut> = RefCell::default();
     /// The thread's buffer for small reads from endpoints, one at a time. Most are sent on before the next is read, so this memory stays in
     /// the CPU cache.

@@ -4,7 +4,8 @@
 use http::{HeaderName, HeaderValue, header};
 use std::cell::RefCell;
 
-/// The longest header value that is remembered, in bytes. A longer value, such as a type with a boundary, is unlikely to come again.
+/// The longest response header value that is cached for the next response, in bytes. A longer one, such as a multipart `Content-Type` with
+/// its boundary, is unlikely to come again.
 const LENGTH_MAX: usize = 64;
 
 thread_local! {

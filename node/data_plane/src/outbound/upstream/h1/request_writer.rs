@@ -16,7 +16,7 @@ use std::{
 };
 use tokio::io::AsyncWrite as _;
 
-/// The largest head buffer that is kept for the next request, in bytes.
+/// The largest buffer for writing request heads that a connection keeps for its next request, in bytes.
 const KEPT_MAX: usize = 4 * 1024;
 
 #[derive(Default)]
@@ -31,21 +31,21 @@ pub(super) struct RequestWriter {
     tail: &'static [u8],
     /// Whether any byte of the request was written to the connection.
     has_written: bool,
-    /// The names of trailers that the head announces.
+    /// The names of the trailers that the request announces in its `Trailer` header.
     trailers: Vec<HeaderName>,
 }
 
 #[derive(Default)]
 enum WriteStep {
-    /// There is nothing to send, or all of it is sent.
+    /// There is no request to write, or all of it has been written.
     #[default]
     Complete,
-    /// The head is written together with the part of the body that has already arrived.
+    /// The request head is being written, together with the part of the body that has already arrived.
     Head,
     Body,
-    /// Everything is written, but TLS may still buffer some of it.
+    /// The whole request is written, but has yet to be flushed, because TLS may still buffer some of it.
     Flush,
-    /// Writing failed.
+    /// Writing the request has failed. Holds the error until it is taken.
     Failed(Option<io::Error>),
     /// The request's body ended early. Any response would be to an incomplete request.
     CutShort(Option<io::Error>),
@@ -193,7 +193,7 @@ impl RequestWriter {
         Ok(Poll::Ready(false))
     }
 
-    /// Writes everything that is prepared.
+    /// Writes the buffered bytes of the request (head, body data and chunk framing) to the connection until none are left.
     fn poll_drain(&mut self, stream: &mut BoxStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.front.len() || !self.piece.is_empty() || !self.tail.is_empty() {
             let front = &self.front[self.written..];
@@ -225,7 +225,7 @@ impl RequestWriter {
     }
 }
 
-/// The trailers that a head announces. Others are dropped, which RFC 9110, section 6.5.2 allows.
+/// Returns the trailer names that the `Trailer` header announces. Other trailers are dropped, which RFC 9110, section 6.5.2 allows.
 fn announced(headers: &HeaderMap) -> Vec<HeaderName> {
     let names = headers.get_all(TRAILER).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     names.filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok()).filter(may_trail).collect()

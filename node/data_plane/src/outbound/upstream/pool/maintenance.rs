@@ -30,7 +30,7 @@ impl Upstream {
         lock(&self.policy).drain
     }
 
-    /// Applies the policy of another revision. Connections stay open.
+    /// Applies the pool settings of a new configuration. Connections stay open.
     pub(crate) fn reconfigure(&self, policy: PoolPolicy) {
         *lock(&self.policy) = policy;
         self.bounds.set(&policy);
@@ -102,7 +102,8 @@ impl Upstream {
         });
     }
 
-    /// Opens a connection in advance, where that is of use. Returns `false` if that failed or the pool is full.
+    /// Opens a connection for the pool before a request needs it, unless the endpoint gets a PROXY header. Returns `false` if connecting
+    /// failed or the pool is full.
     pub(crate) async fn open_idle(&self, world: &Arc<dyn World>, within: Duration) -> bool {
         // No caller could use a connection whose PROXY header is written already.
         if self.target.proxy_protocol.is_some() {

@@ -110,8 +110,8 @@ pub(crate) struct ConnectStream {
 }
 
 impl ConnectStream {
-    /// Takes bytes from the endpoint, and returns Connect envelopes. A call without new bytes may return more. A message that cannot be
-    /// translated ends the stream with an error.
+    /// Takes bytes of the gRPC response, and returns Connect frames (envelopes). The output of one call is limited, so call it again with
+    /// empty `data` to get the rest. A message that cannot be translated ends the stream with an error.
     pub(crate) fn push(&mut self, data: &[u8]) -> Bytes {
         self.messages.push(data);
         let (mut envelopes, mut read) = (Vec::new(), 0);

@@ -67,10 +67,11 @@ pub trait UsagePeers: Send + Sync {
     /// Returns the members that are alive, including this node.
     fn members(&self) -> Vec<UsageMember>;
 
-    /// The nodes to which this one has a link, each with its generation: when its run began, in milliseconds. They may not be members yet.
+    /// Returns the nodes to which this one has a cluster connection, each with its generation: the time at which its process started, in
+    /// milliseconds. They may not be members yet.
     fn linked(&self) -> BTreeMap<Arc<str>, u64>;
 
-    /// Returns the names of the members that cannot be asked, and why.
+    /// Returns the cluster members that have stopped responding, each with a text that says for how long.
     fn gone(&self) -> Vec<(Arc<str>, String)>;
 
     /// Sends an encoded question about usage to a cluster member, which passes it to [`Usage::answer`], and returns the reply.
@@ -106,7 +107,8 @@ pub struct Usage {
     environment: UsageEnvironment,
     /// When this run of the node began, in seconds since 1970.
     started: u64,
-    /// The usage files and their state, locked while the disk is used. While a disk hangs, work that is given up leaves nothing behind.
+    /// The usage files and their state. The lock is held during disk operations. It is asynchronous, so work that is cancelled while it
+    /// waits for the lock, as when a disk hangs, leaves nothing behind.
     state: Arc<tokio::sync::Mutex<UsageState>>,
     wanted: Mutex<WantedFiles>,
     /// Notified when another member has offered a usage file that this node has to fetch.

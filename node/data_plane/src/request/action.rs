@@ -19,7 +19,7 @@ use actors::credentials::identity::Identity;
 use config::{BalancePolicy, DirectResponse, RedirectAction, RouteRefusal, ValueTemplate};
 use http::{HeaderValue, request::Parts, uri::PathAndQuery};
 
-/// The action of the route, with what it needs resolved.
+/// The route's action for one request, with the redirect's `Location` or the service and path to forward to already chosen.
 pub enum ResolvedAction<'a> {
     Respond(&'a DirectResponse),
     Redirect(&'a RedirectAction, HeaderValue),
@@ -46,7 +46,8 @@ impl ResolvedAction<'_> {
     }
 }
 
-/// The service of the route, or one of its split. `None` if the route does not forward.
+/// Chooses the service that gets the request: the route's only one, or one of its weighted traffic split. `None` if the route does not
+/// forward.
 #[inline(always)]
 pub(super) fn choose_service<'a>(
     live: &'a LiveRoute,

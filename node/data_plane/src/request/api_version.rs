@@ -8,7 +8,7 @@ use std::borrow::Cow;
 /// The name of the capture in a route's path pattern that holds the API version.
 const CAPTURE: &str = "version";
 
-/// What is between the words of a media type.
+/// The characters that separate the words of a media type, as in `vnd.shop.v2+json`.
 const SEPARATORS: [char; 3] = ['.', '+', '-'];
 
 /// The length up to which an unknown version name is quoted back to the caller.
@@ -35,8 +35,8 @@ pub enum VersionError {
     },
 }
 
-/// Returns the index of the version. The first source that names one decides, also if there is no such version: another one could answer
-/// in a form that the caller does not understand.
+/// Returns the index of the API version that the request asks for. The first source (path, header, query or media type) that names a
+/// version decides, even if it does not exist: another version could answer in a form that the caller does not understand.
 pub(super) fn choose_version(versions: &RouteVersions, request: VersionRequest<'_>) -> Result<usize, VersionError> {
     let api = &versions.api;
     let known = || api.versions.iter().map(|version| &*version.name).collect::<Vec<_>>().join(", ");

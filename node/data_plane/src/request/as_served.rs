@@ -36,23 +36,24 @@ impl<'a> Methods<'a> {
     }
 }
 
-/// Returns the path as routing reads it, if that differs from `path`: with single slashes, and in the condition's case where the route
-/// ignores case.
+/// Returns the path as route matching sees it, if that differs from `path`: with repeated slashes merged and, if the route ignores case, in
+/// the letter case in which the CEL condition spells its words.
 pub(super) fn routed_path(route: &Route, path: &str, condition: &Expression) -> Option<String> {
     let merged = path.contains("//").then(|| String::from_utf8_lossy(&request_target::merge_slashes(path.as_bytes())).into_owned());
     let folded = route.matcher.ignores_case.then(|| condition.in_own_case(merged.as_deref().unwrap_or(path)));
     folded.or(merged).filter(|routed| routed != path)
 }
 
-/// Returns the path as routing reads it for captures, if that differs from `path`: with single slashes, and in the condition's case where
-/// the route ignores case.
+/// Returns the path from which a CEL condition's captures are also taken, if that differs from `path`: with repeated slashes merged and, if
+/// the route ignores case, with the words of the condition's string literals in the letter case that they have there.
 pub(super) fn routed_captures(route: &Route, path: &str, condition: &Expression) -> Option<String> {
     let merged = String::from_utf8_lossy(&request_target::merge_slashes(path.as_bytes())).into_owned();
     let routed = if route.matcher.ignores_case { condition.with_own_words(&merged) } else { merged };
     (routed != path).then_some(routed)
 }
 
-/// Decodes the escaped spaces and non-ASCII bytes of a path, if the condition writes such characters unescaped. All other escapes stay.
+/// Decodes the percent-encoded spaces and non-ASCII bytes of a path, if a path literal in the CEL condition has such characters unescaped,
+/// so that the two can be compared. All other escapes stay.
 pub(super) fn as_condition_writes<'p>(path: &'p str, condition: &Expression) -> Cow<'p, str> {
     if !path.contains('%') || !condition.has_unescaped_text() {
         return path.into();

@@ -6,8 +6,9 @@ use actors::credentials::identity::{Credential, Identity};
 use http::StatusCode;
 use std::sync::Arc;
 
-/// Refuses a banned caller whose request has no route. A key, token or certificate that was verified from memory passes a ban on its
-/// address, so that one faulty script does not lock out an office. A password does not: the caller could go on guessing.
+/// Refuses a banned caller whose request has no route. A ban on the address does not apply to a caller whose key, token or certificate was
+/// verified without waiting, so that one faulty script does not lock out an office. It does apply to a caller with a password, which could
+/// otherwise go on guessing.
 #[inline(always)]
 pub(super) fn check(checked: &CheckedRequest<'_>, caller: Option<&Identity>, hooks: &mut impl AdmitHooks) -> Result<(), Rejection> {
     if hooks.has_bans() { refuse(ban_caller(checked, caller), hooks) } else { Ok(()) }

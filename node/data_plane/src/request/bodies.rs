@@ -67,7 +67,7 @@ pub(super) fn takes(live: &LiveRoute, action: &PreparedAction<'_>, context: &Req
     context.snapshot.uses_bodies && (live.bodies.is_some() || has_tags())
 }
 
-/// Checks the request, and changes its body.
+/// Validates a request that is to be forwarded or queued, and applies the route's edits to its body.
 pub(super) async fn check_request(
     action: &mut PreparedAction<'_>,
     admitted: &AdmittedRequest<'_>,
@@ -142,7 +142,8 @@ async fn check_and_change(
     Ok(shadow)
 }
 
-/// Checks a body that a processor has replaced. Returns what a check in shadow mode has found.
+/// Validates the body that the caller sent, after an external processor has replaced it. Returns the violation that a check in shadow mode
+/// has found, if any.
 async fn check_sent_body(incoming: &IncomingRequest<'_>, sent: &Bytes, context: &RequestContext) -> Result<Option<String>, Rejection> {
     let rules = incoming.rules();
     let fault = match if sent.is_empty() { BodyReading::Whole } else { rules.reading() } {

@@ -21,7 +21,8 @@ pub(super) fn is_unneeded(body: &IncomingBody, admission: &Admission<'_>) -> boo
     !body.is_end_stream() && !admission.as_ref().map_or_else(EarlyAnswer::reads_body, |admitted| admitted.action.reads_body())
 }
 
-/// Discards a body where that lets the connection carry another request.
+/// Reads and discards an unneeded request body if that lets an HTTP/1 connection carry another request. Otherwise notes that the body is
+/// unread.
 pub(super) async fn discard(body: &mut IncomingBody, parts: &Parts, context: &mut RequestContext) {
     if matches!(body, IncomingBody::Whole(_)) {
         *body = IncomingBody::Empty;
@@ -69,7 +70,7 @@ pub(crate) async fn read_whole(mut body: IncomingBody, max: usize, within: Durat
     tokio::time::timeout(within, reading).await.unwrap_or(Err(Rejection::BodyTooSlow))
 }
 
-/// Whether an HTTP/2 request whose body is read declares a length of 0 without having ended its stream.
+/// Whether an HTTP/2 request has `Content-Length: 0` but has not ended its stream, on a route whose action reads the body.
 #[inline]
 pub(super) fn is_declared_empty(body: &IncomingBody, parts: &Parts, admitted: &AdmittedRequest<'_>) -> bool {
     parts.version == Version::HTTP_2
@@ -78,7 +79,8 @@ pub(super) fn is_declared_empty(body: &IncomingBody, parts: &Parts, admitted: &A
         && parts.headers.get(header::CONTENT_LENGTH).is_some_and(|length| length == "0")
 }
 
-/// Waits for the end of a stream that declared no body. An HTTP/1.1 endpoint would take further bytes for another request.
+/// Waits for the end of an HTTP/2 stream with `Content-Length: 0`, and refuses the request if data follows. An HTTP/1.1 endpoint would
+/// parse such data as another request.
 pub(super) async fn confirm_empty(body: &mut IncomingBody, connection: &ConnectionContext) -> Result<(), Rejection> {
     let next = poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx));
     match tokio::time::timeout(connection.settings.listener.bounds.body_idle, next).await {

@@ -55,11 +55,11 @@ const COMPRESSIBLE: &[&str] = &[
 ];
 const COMPRESSIBLE_SUFFIXES: &[&str] = &["+json", "+json-seq", "+text", "+xml", "+yaml"];
 
-/// What a request says about the coding of its response.
+/// The parts of a request that decide how its response is compressed, such as `Accept-Encoding`.
 #[derive(Debug)]
 pub(crate) struct ResponseCompression {
     accepted: AcceptedCodings,
-    /// `If-None-Match` as the caller sent it, if it has tags of compressed responses.
+    /// `If-None-Match` as the caller sent it, if it has ETags with one of shoal's compression suffixes, such as `~gzip`.
     held_tags: Vec<HeaderValue>,
     is_head: bool,
 }
@@ -120,8 +120,8 @@ impl ResponseCompression {
         response
     }
 
-    /// Returns the content coding that the response should get. `length` is that of the original body, if it is known in advance. The head
-    /// then says at least that the response depends on `Accept-Encoding`.
+    /// Returns the content coding that the response should get, if any. `length` is that of the original body, if it is known in advance.
+    /// Adds `Vary: Accept-Encoding` to a compressible response even if it stays uncompressed.
     fn choose_coding(&self, status: StatusCode, length: Option<u64>, headers: &mut HeaderMap) -> Option<ContentCoding> {
         match status.as_u16() {
             304 => {
@@ -222,7 +222,7 @@ pub(super) fn add_vary(headers: &mut HeaderMap) {
     }
 }
 
-/// Whether a field that is a list has such an entry.
+/// Whether a header with comma-separated values has an entry that `is_wanted` accepts.
 fn has_token(headers: &HeaderMap, name: HeaderName, is_wanted: impl Fn(&str) -> bool) -> bool {
     let lines = headers.get_all(name).into_iter().filter_map(|line| str::from_utf8(line.as_bytes()).ok());
     lines.flat_map(|line| line.split(',')).any(|token| is_wanted(token.trim()))

@@ -50,8 +50,8 @@ impl ExpressionUse<'_> {
     }
 }
 
-/// Evaluates the expressions of a route. A caller that `require` refuses goes on like one that lacks a scope: it uses up only the limits
-/// that do not count by client.
+/// Evaluates the CEL expressions of a route. A caller that fails a `require` condition is treated like one that lacks a scope: its request
+/// is still charged to the limits that do not count by client, and to no others.
 #[inline(always)]
 pub(super) fn evaluate(
     live: &LiveRoute,
@@ -173,7 +173,8 @@ impl Request<'_> {
         results.find(|result| *result != Ok(best)).unwrap_or(Ok(best))
     }
 
-    /// Evaluates a condition with `path` as `url_path`, and also with the path as routing reads it.
+    /// Evaluates a CEL condition with `path` as `url_path`, and again with the path as route matching sees it (merged slashes, ignored
+    /// case) if that differs.
     fn results(self, condition: &Expression, inputs: Inputs<'_>, path: &str) -> impl Iterator<Item = Result<bool, String>> + use<> {
         let routed = reads_path(condition).then(|| as_served::routed_path(&self.live.route, path, condition)).flatten();
         let captured = inputs.reading.unwrap_or(&self.checked.path.text);
@@ -204,7 +205,7 @@ struct Inputs<'a> {
     parts: &'a Parts,
     /// Another way in which an endpoint may interpret the path. If set, captures are taken from it instead of from the normalised path.
     reading: Option<&'a str>,
-    /// The path as routes match it, so that an escape hides nothing.
+    /// The path in the normalised form that routes match, so that percent-encoding cannot evade a condition.
     url_path: &'a str,
 }
 
@@ -242,7 +243,8 @@ impl RequestInputs for Inputs<'_> {
 }
 
 impl Inputs<'_> {
-    /// The value of a parameter that is a field of a call of gRPC, under whichever of its names it is sent.
+    /// Returns the value of a query parameter that gRPC transcoding maps to a message field, under whichever of the field's names it is
+    /// sent.
     fn field(&self, name: &SentValue) -> Option<InputValue<'static>> {
         let checked = self.template.checked;
         let SentValue::Query(name) = name else { return None };

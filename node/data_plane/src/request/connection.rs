@@ -40,7 +40,7 @@ pub struct ConnectionContext {
     pub(crate) requests: AtomicU64,
     /// The number of unknown API keys that were sent on this connection.
     pub(crate) wrong_keys: AtomicU32,
-    /// Connections to endpoints that this caller has signed in, as with NTLM.
+    /// The connections to endpoints that this caller has authenticated, as with NTLM, and that other callers must not share.
     pub(crate) private: OnceLock<Arc<PrivateConnections>>,
     pub(crate) _counted: CountedConnection,
 }
@@ -98,7 +98,8 @@ impl ConnectionContext {
         }
     }
 
-    /// The largest head that the codec has to read. Routes that are not transparent refuse a larger one than theirs later.
+    /// The size of the largest request head that the HTTP codec has to accept, in bytes. If the listener has `transparent` routes, it is
+    /// their limit; other routes apply the listener's normal limit later.
     pub(crate) fn head_size_max(&self) -> u64 {
         let listener = &self.settings.listener;
         let has_transparent = self.environment.snapshot.load().transparent.as_ref().is_some_and(|routes| routes.are_at(&listener.name));

@@ -40,8 +40,8 @@ const WATCHED_RESPONSES_MIN: usize = 128;
 
 /// A response whose caller may have stopped reading while an endpoint waits to send more.
 pub(crate) trait StalledResponse: Send + Sync {
-    /// Releases the endpoint if the caller has read nothing for `most`, or if the request's deadline has passed. Returns true if the
-    /// endpoint is released and the caller has read nothing for `most`.
+    /// Releases the connection to the endpoint if the caller has read nothing for the duration `most`, or if the request's deadline has
+    /// passed. Returns true if it is released and the caller has read nothing for that long.
     fn release_if_stalled(&self, now: Instant, most: Duration) -> bool;
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct ConnectionTimer {
     began: Instant,
     /// The number of requests without a complete response.
     active: AtomicUsize,
-    /// Whether bytes of a request have arrived while none was active.
+    /// Whether a request head has begun to arrive: bytes were received while no request was in progress.
     in_head: AtomicBool,
     /// When the connection became idle or a head began, in nanoseconds since `began`.
     since: AtomicU64,
@@ -72,11 +72,12 @@ pub(crate) struct ConnectionTimer {
     /// When the caller was found to have closed its sending side, or was last sent something after that, in nanoseconds since `began`; 0
     /// while that side is open.
     half_closed: AtomicU64,
-    /// The number of HTTP/2 responses with a piece that waits for the caller.
+    /// The number of HTTP/2 responses with data that cannot be sent until the caller reads more.
     held_responses: AtomicUsize,
     /// The number of HTTP/2 response pieces that had to wait for the caller and were then sent. An increase shows progress.
     released_pieces: AtomicU64,
-    /// Responses of which an endpoint has more to send, and the length of the list at which it is cleaned up.
+    /// The responses that endpoints are still sending, watched in case the caller stops reading, and the length at which ended ones are
+    /// next removed from the list.
     watched_responses: Mutex<(Vec<Weak<dyn StalledResponse>>, usize)>,
     /// The open streams of an HTTP/2 connection.
     streams: Mutex<OpenStreams>,
@@ -87,7 +88,7 @@ pub(crate) struct ConnectionTimer {
     suspended: AtomicBool,
     /// Whether the connection closes after the current response. The caller may still be sending then.
     closes_after_response: AtomicBool,
-    /// Whether everything is sent and only the caller's remaining bytes are read, which has a time limit of its own.
+    /// Whether the connection is closing: everything is sent, and only the caller's remaining bytes are read, under a separate time limit.
     ending: AtomicBool,
     flooded: AtomicBool,
     /// When bytes of an incomplete body of HTTP/1 were last read, in nanoseconds since `began`; 0 if there is no such body.
@@ -98,7 +99,7 @@ pub(crate) struct ConnectionTimer {
     expired: AtomicU8,
 }
 
-/// Since when no response of a connection has made progress, as far as its driver has seen.
+/// Tracks since when no response on a connection has made progress, as seen by the periodic checks of its timeouts.
 #[derive(Default)]
 pub(crate) struct ResponseStall {
     moved: u64,
@@ -210,7 +211,7 @@ impl ConnectionTimer {
         })
     }
 
-    /// Stores the target as the caller sent it, because hyper reads a changed one.
+    /// Stores the request target as the caller sent it, because hyper is given a rewritten one to parse.
     pub(crate) fn set_sent_target(&self, target: Vec<u8>) {
         *lock(&self.target) = target;
         self.target_changed.store(true, Relaxed);
@@ -327,8 +328,9 @@ impl ConnectionTimer {
         self.streams().take_refused()
     }
 
-    /// Whether a response occupies memory and has made no progress for `most`: either its endpoint was released, or it is complete on our
-    /// side and waits for the caller's window. Incomplete responses are not counted, because they may wait for an endpoint.
+    /// Whether a response occupies memory and has made no progress for the duration `most`: either its endpoint connection was released for
+    /// that, or the response is complete and waits for the caller's HTTP/2 flow-control window. Other incomplete responses are not counted,
+    /// because they may wait for an endpoint.
     fn has_stuck_response(&self, now: Instant, most: Duration) -> bool {
         let released =
             self.watched_responses().0.iter().filter_map(Weak::upgrade).filter(|answer| answer.release_if_stalled(now, most)).count();
@@ -379,7 +381,8 @@ impl ConnectionTimer {
         self.awaits_head() && !self.in_head.load(Relaxed)
     }
 
-    /// Marks the connection as expired. Returns true if a head was incomplete: then the caller is told why.
+    /// Records that the timeout `what` has expired on this connection. Returns true if it is the timeout of a partly received request head,
+    /// in which case the caller is told why the connection ends.
     pub(crate) fn expire(&self, what: ConnectionTimeout) -> bool {
         self.expired.store(what as u8 + 1, Relaxed);
         what == ConnectionTimeout::Head && self.in_head.load(Relaxed)
@@ -422,7 +425,7 @@ impl ConnectionTimer {
         self.at(self.since.load(Relaxed)) + bounds.keep_alive
     }
 
-    /// Whether a head has begun and is incomplete.
+    /// Whether a request head has begun to arrive and is still incomplete.
     pub(crate) fn is_in_head(&self) -> bool {
         self.in_head.load(Relaxed)
     }
@@ -433,7 +436,7 @@ impl ConnectionTimer {
         self.since.store(self.nanos(self.world.now()), Relaxed);
     }
 
-    /// Returns when the driver has to check again, or the timeout that has expired.
+    /// Checks the connection's timeouts. Returns the one that has expired, or else the time at which to check again.
     pub(crate) fn check(&self, bounds: &ListenerBounds, stall: &mut ResponseStall) -> TimerCheck {
         let now = self.world.now();
         if self.has_stuck_response(now, PAUSED_RESPONSE_FACTOR * self.write_stall(bounds)) {
@@ -448,7 +451,7 @@ impl ConnectionTimer {
         }
     }
 
-    /// Whether all responses wait for the caller, and none has made progress for `write_stall`.
+    /// Whether all responses on the connection wait for the caller to read, and none has made progress for the `write_stall` timeout.
     fn is_stalled(&self, now: Instant, bounds: &ListenerBounds, stall: &mut ResponseStall) -> bool {
         let moved = self.released_pieces.load(Relaxed);
         let held = self.held_responses.load(Relaxed);

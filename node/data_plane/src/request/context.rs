@@ -43,7 +43,7 @@ pub struct RequestContext {
     pub(crate) attempts: Attempts,
     /// The cost still to be charged. `None` unless the request was admitted to a route whose responses report their cost.
     pub(super) cost: Option<Box<PendingCost>>,
-    /// What the request has to purge from the cache, until that is done.
+    /// The cached responses that this modifying request has to purge. `None` once they are purged, and if there are none.
     pub(super) write: Option<Box<Write>>,
     /// The request's entry in the traffic sample by which configuration drafts are judged. `None` if it is not sampled.
     pub(super) sampled: Option<Box<Sampled>>,
@@ -57,7 +57,7 @@ pub struct RequestContext {
     pub(crate) accepted_by: Option<u32>,
     /// All providers that have accepted the caller, on a route with a cache or a queue.
     pub(super) accepted_callers: Vec<AcceptedCaller>,
-    /// What an external service changes in the headers of the response, such as a renewed cookie.
+    /// Edits to the response headers that an external service or the browser login has asked for, such as a renewed cookie.
     pub(crate) service_edits: Vec<HeaderEdit>,
     /// Whether the caller has more to send of a body that is not read.
     pub(crate) has_unread_body: bool,

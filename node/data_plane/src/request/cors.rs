@@ -84,7 +84,7 @@ pub(crate) fn add_headers(live: &LiveRoute, origin: Option<&HeaderValue>, method
     allow_credentials(cors, headers);
 }
 
-/// The value of `Access-Control-Allow-Origin`; `None` if the page may not call.
+/// Returns the value of `Access-Control-Allow-Origin`, or `None` if the CORS policy does not allow this origin.
 fn allowed(cors: &CorsPolicy, origin: Option<&HeaderValue>) -> Option<HeaderValue> {
     if cors.origins.contains(&CorsOrigin::Any) {
         return Some(HeaderValue::from_static("*"));

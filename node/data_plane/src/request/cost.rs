@@ -58,8 +58,8 @@ pub(super) fn watch(response: &mut Response<ResponseBody>, action: &PreparedActi
     }
 }
 
-/// Begins to read the cost from the translated response of a gRPC call, which has JSON fields only after translation, and trailers only
-/// before.
+/// Begins to read the request's rate limit cost from a gRPC response that was translated to JSON, if the cost is in a JSON field. A cost in
+/// the trailers has to be read before the translation.
 pub(super) fn watch_translated(mut response: Response<ResponseBody>, context: &RequestContext) -> Response<ResponseBody> {
     if let Some(cost) = &context.cost
         && cost.is_in_json()

@@ -31,17 +31,18 @@ use tokio::time::{sleep, timeout};
 /// The interval for retrying queue files that could not be read, and for counting the messages that a queue has left in Redis.
 const RECOVERY: Duration = Duration::from_secs(1);
 
-/// How soon a directory that could not be listed is tried again.
+/// The delay before another attempt to list the queues on disk, after their directory could not be read.
 const LIST_AGAIN: Duration = Duration::from_secs(10);
 
 struct QueueTask {
     queue: Weak<Queue>,
-    /// A weak reference, because the environment holds the tree of actors.
+    /// The node's shared request state. The reference is weak, because that state holds the supervision tree to which this task belongs.
     environment: Weak<RequestEnvironment>,
     outbound: Arc<Outbound>,
 }
 
-/// Adds an actor to `branch` for each queue of the configuration or the disk, until the node ends.
+/// Adds an actor to the supervisor `branch` for each queue that is configured or has files on disk, and keeps doing so after each reload
+/// until the node ends.
 pub async fn add_actors(environment: Arc<RequestEnvironment>, outbound: Arc<Outbound>, branch: Arc<SupervisorHandle>) {
     let queues = &environment.queues;
     let mut revisions = environment.snapshot.changes();
@@ -79,8 +80,8 @@ impl BackgroundTask for QueueTask {
     }
 }
 
-/// Runs a queue's writes or broker connections and its deliveries. Starts again when the queue gets another broker, from what the files or
-/// the broker have.
+/// Runs one queue: its disk writes or broker connections, and its deliveries. If a reload changes the queue's broker, starts over with the
+/// messages that the files or the broker hold.
 async fn serve(queue: Arc<Queue>, environment: Arc<RequestEnvironment>, outbound: &Outbound) -> Infallible {
     let in_broker = || environment.snapshot.load().queue(&queue.name).map(|live| live.config.clone()).filter(|it| it.store.is_broker());
     let connection_of = |config: &Option<Arc<QueueConfig>>| config.as_ref().map(|it| (it.store.clone(), it.wait, it.deliver.is_some()));

@@ -125,7 +125,8 @@ pub(super) async fn store_message(
     tokio::time::timeout(config.wait, storing).await.unwrap_or(Err(QueueRefusal::Unconfirmed))
 }
 
-/// Reads the request body and builds the message for the queue. Also returns the value of `group`.
+/// Reads the request body and builds the message for the queue. Also returns the request's value for the `group` key of the route's
+/// `enqueue` settings.
 async fn message_of(
     forward: &mut PreparedForward<'_>,
     enqueue: &Enqueue,

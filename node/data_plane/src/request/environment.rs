@@ -83,7 +83,8 @@ impl RequestEnvironment {
         }
     }
 
-    /// Logs the counts of unreadable requests that were not logged singly: those whose interval is over, or `all`.
+    /// Logs the counts of unparsable requests that got no log line of their own: the counts whose logging period is over, or with `all`
+    /// every count.
     pub fn log_unread_counts(&self, all: bool) {
         let snapshot = self.snapshot.load();
         for (client_ip, cause, count) in self.telemetry.stats.unread_requests.take(self.world.now(), all) {

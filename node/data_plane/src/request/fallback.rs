@@ -21,7 +21,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A saved copy of a request's headers and body, with the fallback services that it may still be sent to.
 pub(super) struct Spare<'a> {
-    /// The route or API operation that the request was admitted to, and the upstream path for its primary service, before any fallback.
+    /// The request's original route or API operation, and the upstream path for its primary service, before any fallback.
     first: (&'a LiveRoute, PathAndQuery),
     /// The fallback services that have not been tried yet.
     left: &'a [LiveFallback],
@@ -29,8 +29,8 @@ pub(super) struct Spare<'a> {
     body: Bytes,
 }
 
-/// Saves the request in `spare` for fallback services, and skips the services that have asked for a pause. gRPC calls and upgrades have no
-/// end to their body, and so no fallback.
+/// Saves a copy of the request in `spare` for fallback services, and skips services that are paused after a 429 with `Retry-After`. gRPC
+/// calls and upgrades get no fallback, because their body may never end.
 pub(super) async fn begin<'a>(
     spare: &mut Option<Box<Spare<'a>>>,
     admitted: &mut AdmittedRequest<'a>,
@@ -137,7 +137,7 @@ fn failure(answer: &Result<Response<ResponseBody>, Rejection>, next: &LiveFallba
     }
 }
 
-/// For how long a 429 asks to get no requests, in seconds.
+/// Returns how long to skip a service after a 429: the seconds in its `Retry-After`, up to `PAUSE_MAX`. `None` for other responses.
 fn pause(response: &Response<ResponseBody>) -> Option<Duration> {
     let seconds = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?.trim().parse().ok()?;
     (response.status() == StatusCode::TOO_MANY_REQUESTS).then(|| Duration::from_secs(seconds).min(PAUSE_MAX))

@@ -77,7 +77,7 @@ fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
 
-/// The file that is looked for first. `None` if the path cannot name one.
+/// Returns the static file that the request path names, or the index file if the path ends with a slash. `None` if it can name neither.
 pub fn wanted_file(admitted: &AdmittedRequest<'_>) -> Option<PathBuf> {
     let route = &admitted.live_route.route;
     lookup::wanted(route.files.as_ref()?, &transform::rewritten_path(route, &admitted.checked.path).ok()?)

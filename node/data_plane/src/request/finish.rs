@@ -11,7 +11,8 @@ use crate::{
 };
 use http::{Response, request::Parts};
 
-/// Changes links, cookies and the body of an error in a response of an endpoint, also in one from the cache.
+/// Adapts an endpoint's response, also a cached one, for the caller: rewrites its links and cookies, and replaces an error body if the
+/// route has a page for that error.
 #[inline(always)]
 pub(super) fn adapt_response(
     response: &mut Response<ResponseBody>,

@@ -54,7 +54,7 @@ pub(crate) struct Destination<'a> {
     /// The route, which has the deadlines and the retry policy where they differ from those of the service.
     pub(crate) route: &'a LiveRoute,
     pub(crate) service: &'a Arc<LiveService>,
-    /// Counts the time that the route's requests take at the service.
+    /// The latency statistics of this route at this service.
     pub(crate) load: &'a RouteLoad,
     /// The hash by which a hashing balancer chooses the endpoint.
     pub(crate) affinity: Option<u64>,
@@ -104,8 +104,8 @@ impl<'a> ForwardContext<'a> {
     }
 }
 
-/// Whether endpoints get the request as a gRPC call. A service with methods gets one also for callers that have sent another form, over any
-/// version of HTTP.
+/// Whether endpoints get the request as a gRPC call. Over HTTP/1 that is so only if the service has gRPC method definitions, with which
+/// shoal translates requests of other forms into calls.
 pub(crate) fn is_call(service: &LiveService, request: &UpstreamRequest, is_from_h1: bool) -> bool {
     (service.methods.is_some() || !is_from_h1) && is_grpc(Version::HTTP_2, &request.method, &request.headers)
 }
@@ -226,7 +226,7 @@ impl Retries<'_> {
         is_allowed.then_some(delay)
     }
 
-    /// Whether the policy would have the request sent elsewhere if this endpoint answered it with a failure.
+    /// Whether the retry policy would send the request to another endpoint if this one answered with a retryable status.
     fn may_follow_status(&self, endpoint: usize, context: &ForwardContext<'_>) -> bool {
         context.attempts.may_retry(self.policy.max)
             && !self.policy.statuses.is_empty()

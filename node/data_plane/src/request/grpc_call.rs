@@ -84,7 +84,7 @@ pub(super) fn is_wanted(action: &PreparedAction<'_>) -> bool {
     matches!(action, PreparedAction::Forward(forward) if forward.to.service.methods.is_some())
 }
 
-/// Turns the request into a gRPC call, once its body has come or its first message can.
+/// Translates the request into a gRPC call. Waits until the whole body has come, unless its messages can be translated as they arrive.
 pub(super) async fn begin(action: &mut PreparedAction<'_>, parts: &mut Parts, context: &RequestContext) -> Result<(), Rejection> {
     let PreparedAction::Forward(forward) = action else { return Ok(()) };
     let context = CallContext { apis: &context.snapshot.gateway.apis, ..CallContext::of(context) };
@@ -287,7 +287,8 @@ pub(super) fn connect_form(parts: &Parts, live: Option<&LiveRoute>) -> Option<Co
     parts.extensions.get().copied().or_else(|| shown().filter(|form| form.is_declared || looks_like_call()))
 }
 
-/// Whether a header is wrong once the messages have been translated, in either direction.
+/// Whether a header describes the length or compression of gRPC messages, and so no longer applies once they are translated, in either
+/// direction.
 fn is_about_encoding(name: &HeaderName) -> bool {
     matches!(name.as_str(), "content-length" | "grpc-encoding" | "grpc-accept-encoding")
 }

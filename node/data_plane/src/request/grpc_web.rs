@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 /// The first byte of the frame with the trailers.
 const TRAILERS: u8 = 0x80;
 
-/// Response headers that a page has to read to know how its call ended.
+/// The response headers with the status of a gRPC-Web call, which CORS has to expose to web pages.
 pub(super) const EXPOSED: [HeaderName; 3] =
     [HeaderName::from_static("grpc-status"), HeaderName::from_static("grpc-message"), HeaderName::from_static("grpc-status-details-bin")];
 

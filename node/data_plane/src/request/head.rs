@@ -28,7 +28,7 @@ use std::borrow::Cow;
 /// What is known of an incoming request in addition to its head: its target, body length and connection, and the configuration that serves
 /// it.
 pub struct Arrival<'a, 's> {
-    /// The request target. It is kept separately, because the decisions that borrow it outlive the head.
+    /// The request's URI. It is kept apart from the head, because values that borrow from it outlive the head.
     pub uri: &'a Uri,
     pub declared_length: Option<u64>,
     pub connection: ConnectionInfo<'a>,
@@ -43,7 +43,7 @@ pub struct CheckedRequest<'a> {
     pub(super) port: u16,
     pub path: NormalPath<'a>,
     pub(crate) query: Cow<'a, str>,
-    /// Whether a credential was removed from the query. Endpoints then get no raw query, which has it still.
+    /// Whether a credential was removed from the query. Endpoints then do not get the query's original bytes, which still contain it.
     pub is_key_removed: bool,
     /// Whether the forwarded headers, which say where the request comes from, are in its header map. Otherwise they are among the
     /// `AddedHeaders`.

@@ -86,7 +86,8 @@ pub fn of_rejection(why: &Rejection, route: Option<&Route>, listener: &ListenerC
     })
 }
 
-/// Formats a listener's limit together with that for transparent routes, because a head is refused before its route is known.
+/// Formats a listener's size limit for request heads and, if it differs, the limit for `transparent` routes. Both are named because a head
+/// is refused before its route is known.
 fn limit_before_routing(listener: &ListenerConfig, of: fn(&ListenerBounds) -> ByteSize) -> String {
     let [strict, transparent] = [&listener.bounds, &listener.transparent.bounds].map(of);
     if strict == transparent { strict.to_string() } else { format!("{strict} ({transparent} for a route with `transparent = true`)") }
@@ -97,7 +98,8 @@ fn of_large_body(route: &Route) -> Option<Hint> {
     Some(if route.is_max_body_written { hint("max_body", text) } else { or_transparent("max_body", &text, Some(route)) })
 }
 
-/// Returns the hint to raise `deadlines.total`. The deadline that has passed may also have been that of a gRPC call.
+/// Returns the troubleshooting hint to raise `deadlines.total` after a request has timed out. The cause may also have been the deadline of
+/// a gRPC call.
 fn of_total(route: &Route) -> Option<Hint> {
     let config::RouteAction::Forward(to) = &route.action else { return None };
     let total = to.split.iter().find_map(|(service, _)| route.deadlines_at(service).total)?;

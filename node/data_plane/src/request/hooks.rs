@@ -43,7 +43,8 @@ use std::{
 
 #[expect(async_fn_in_trait, reason = "each task knows the type of its hooks, and so whether their futures are `Send`")]
 pub trait AdmitHooks {
-    /// Reports that the head has been checked. Called again if the path changes to the form with repeated slashes.
+    /// Reports that the request head has been checked. Called again if the route keeps repeated slashes, and the path is therefore replaced
+    /// by the form that has them.
     fn head_checked(&mut self, checked: &CheckedRequest<'_>);
 
     fn find_route<'t>(&mut self, table: &'t RoutingTable, ask: &RoutingRequest<'_>) -> Option<&'t Arc<Route>>;
@@ -76,12 +77,13 @@ pub trait AdmitHooks {
         None
     }
 
-    /// Reads the whole body, and leaves it in place. `None` if it cannot be known, as for a sampled request.
+    /// Reads the whole request body, and leaves it in `body` for the next reader. `None` if the body is not available, as when a sampled
+    /// request is replayed.
     async fn whole_body(&mut self, _body: &mut IncomingBody, _live: &LiveRoute) -> Result<Option<Bytes>, Rejection> {
         Ok(None)
     }
 
-    /// Runs work whose time grows with the size of a body.
+    /// Runs CPU work whose time grows with the size of the body, so that an implementation can move it to another thread.
     async fn work_on_body<T: Send + 'static>(&mut self, body: Bytes, work: impl FnOnce(&[u8]) -> T + Send + 'static) -> T {
         work(&body)
     }
@@ -167,7 +169,7 @@ pub trait AdmitHooks {
     /// Reports the result of an expression: whether the condition holds or the value exists, or else why the expression has failed.
     fn expression_evaluated(&mut self, expression: &Arc<Expression>, role: ExpressionUse<'_>, result: Result<bool, &str>);
 
-    /// Whether a service with `overload` has room for the request. `caller` is a hash.
+    /// Decides whether a service with `overload` protection has capacity for the request. `caller` is a hash that identifies the caller.
     fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict;
 
     /// Reports that a service has no room for the request. The request goes on unless `is_enforced`.

@@ -59,7 +59,8 @@ const EXEMPT: &str = "exempt";
 const WRONG_KEYS_MAX: u32 = 10;
 pub(super) const WRONG_KEY_DELAY: Duration = Duration::from_secs(1);
 
-/// Counts a wrong key or password. Returns whether the response to this rejection is held back.
+/// Counts a wrong API key or password on this connection. Returns whether there have been so many that the rejection is delayed to slow
+/// down guessing.
 pub(super) fn is_guessing(rejection: &Rejection, connection: &ConnectionContext) -> bool {
     let Rejection::Unidentified(AuthenticationRejection { why: Some(why), .. }) = rejection else { return false };
     let is_guess = matches!(why, CredentialRefusal::Key(KeyRefusal::Unknown) | CredentialRefusal::Password(PasswordRefusal::Wrong));
@@ -148,7 +149,8 @@ impl<'a> Inquiry<'a> {
     }
 }
 
-/// Identifies the caller as far as possible without waiting. Once the caller is known, `parts` has what the providers tell the endpoint.
+/// Identifies the caller as far as possible without waiting. If that decides it, the headers that the authentication providers pass to the
+/// endpoint are written into `parts`.
 #[inline(always)]
 pub(super) fn from_memory(
     live: &LiveRoute,
@@ -189,8 +191,8 @@ pub(super) fn remove_from_query(live: &LiveRoute, checked: &mut CheckedRequest<'
     }
 }
 
-/// Identifies a caller by waiting for an issuer's keys, a slow hash, the body or a service. A caller that is beyond a limit already causes
-/// no such work.
+/// Finishes authenticating a caller by waiting for an issuer's keys, a slow hash, the body or an external service. A caller that has
+/// already exceeded a limit is refused before any such work.
 pub(super) async fn by_waiting(
     caller: &mut Identification,
     live_route: &LiveRoute,

@@ -257,8 +257,8 @@ pub struct LimitResult<'a> {
     undecided_keys: Vec<KeyHash>,
 }
 
-/// Charges the request to the limits of its route, unless another node or a store decides one of them. A request without a valid credential
-/// uses up the limits that do not count by client or key, so guessing keys is limited, too.
+/// Charges the request to the limits of its route, unless another node or Redis has to decide one of them. A request without a valid
+/// credential is still charged to the limits that do not count by client or key, so guessing keys is limited, too.
 #[inline(always)]
 pub(super) fn take<'a>(
     live: &'a LiveRoute,

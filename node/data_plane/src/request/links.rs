@@ -90,7 +90,8 @@ impl<'a> LinkMap<'a> {
         Some(own.map_or_else(|| path.clone(), |own| format!("{}://{own}{path}", scheme.as_str())))
     }
 
-    /// Rewrites an endpoint's path, with any query, for the caller. `None` if it lies outside of what the route leads to.
+    /// Rewrites a path of the endpoint, with any query, into the path that the caller has to use. `None` if it is not below the prefix to
+    /// which the route forwards.
     fn path(&self, path: &str) -> Option<String> {
         let rest = path.strip_prefix(&*self.inner).filter(|rest| rest.is_empty() || rest.starts_with(['/', '?', '#']))?;
         Some(with_one_slash(&format!("{}{rest}", self.outer)))
@@ -127,7 +128,8 @@ impl<'a> LinkMap<'a> {
         Some(format!("{}{}", &text[..text.len() - url.len()], self.reference(url)?))
     }
 
-    /// Whether a link's host and port name an endpoint of the service. Servers also join the caller's host with their own port.
+    /// Whether a link's host and port name an endpoint of the service. The caller's host with an endpoint's port counts too, because
+    /// servers build links that way.
     fn is_endpoint(&self, authority: &Authority, port: u16) -> bool {
         let host = authority.host().trim_matches(['[', ']']);
         let is_told = host.eq_ignore_ascii_case(self.checked.head.host()) || self.is_named(authority.host());
@@ -147,7 +149,8 @@ impl<'a> LinkMap<'a> {
         matches!(&self.service.service.host, HostHeaderPolicy::Name(name) if name.as_bytes().eq_ignore_ascii_case(host.as_bytes()))
     }
 
-    /// Whether a cookie is for a name of the endpoint that callers do not use. Their browsers would refuse it.
+    /// Whether a cookie's `Domain` is a host name of the endpoint that does not cover the caller's host. Browsers would refuse such a
+    /// cookie.
     fn is_inner_domain(&self, domain: &str) -> bool {
         let is_callers = format!(".{}", self.checked.head.host()).ends_with(&format!(".{}", domain.to_ascii_lowercase()));
         !is_callers

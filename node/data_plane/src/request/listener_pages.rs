@@ -62,7 +62,7 @@ pub enum ListenerPage {
     Challenge,
     /// The gRPC method that Envoy's rate limit filter calls.
     EnvoyLimits,
-    /// The resource metadata, which tell clients of a route with `mcp` where to get tokens.
+    /// The OAuth protected resource metadata (RFC 9728), which tells clients of a route with `mcp` where to get tokens.
     Resource,
 }
 
@@ -288,7 +288,7 @@ type LimitStatusKey = (Credential, Vec<u64>);
 
 type CachedResponses = HashMap<LimitStatusKey, (Instant, Bytes)>;
 
-/// The `/ratelimit/status` pages that callers were shown within `FRESH`.
+/// A short-lived cache of the `/ratelimit/status` pages of callers. Each is valid for the duration `FRESH`.
 #[derive(Default)]
 struct LimitStatusCache(Mutex<CachedResponses>);
 
@@ -309,7 +309,7 @@ impl LimitStatusCache {
     }
 }
 
-/// Identifies the caller of a listener's page, which has to show a credential.
+/// Authenticates the caller of a built-in path that requires a credential, such as `/ratelimit/status`.
 fn caller(checked: &CheckedRequest<'_>, parts: &Parts, context: &mut RequestContext) -> Result<Arc<Identity>, Rejection> {
     let snapshot = context.snapshot.clone();
     let provider = snapshot.route_providers().first().ok_or(Rejection::NoRoute)?;

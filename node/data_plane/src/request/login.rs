@@ -53,14 +53,14 @@ pub struct LoginVisit {
     /// Whether a request for the OpenID Connect callback path of the first provider in `logins` would reach that provider.
     has_callback: bool,
     is_navigation: bool,
-    /// Whether the user or a page of this host has caused the request, and no other site.
+    /// Whether the user or a page of this host has caused the request, rather than another site (CSRF).
     is_intended: bool,
 }
 
 /// The scheme and host of a request as the browser has named them, whatever the route rewrites them to.
 struct Site {
     is_https: bool,
-    /// The host with its port, unless that is the default one.
+    /// The host with its port. The scheme's default port is left out.
     authority: String,
 }
 
@@ -114,8 +114,8 @@ impl LoginVisit {
     }
 }
 
-/// Removes session cookies if the configuration has no login. Browsers still send the sessions of an earlier one, which a rollback would
-/// make valid again. Those of another gateway behind this one pass.
+/// Removes shoal's login session cookies if the configuration has no login. Browsers still send those issued under an earlier
+/// configuration, which a rollback would make valid again. The session cookies of another gateway behind this one are passed on.
 #[inline(never)]
 pub(super) fn remove_former_sessions(parts: &mut Parts, hooks: &impl AdmitHooks) {
     if LoginCookies::has_session(&parts.headers, |sealed| hooks.keys().is_some_and(|keys| SessionSeal::is_of(keys, sealed))) {

@@ -39,8 +39,8 @@ pub(super) fn check_headers(message: &McpMessage, headers: &HeaderMap) -> Result
     if has_method && has_tool { Ok(()) } else { Err(UnclearBody::HeaderDiffers) }
 }
 
-/// Refuses an unknown `Origin` on an open route for all hosts. A page can point its own name at this node (DNS rebinding). The server would
-/// notice, but it may be shown another `Host`.
+/// Refuses an unknown `Origin` on an MCP route that matches any host and needs no credential. A web page can point its own host name at
+/// this node (DNS rebinding). The MCP server would notice that by `Host`, but shoal may send it another one.
 pub(super) fn check_origin(route: &Route, headers: &HeaderMap) -> Result<(), Rejection> {
     if route.matcher.host != HostPattern::Any || !route.providers.is_empty() {
         return Ok(());
@@ -53,7 +53,8 @@ pub(super) fn check_origin(route: &Route, headers: &HeaderMap) -> Result<(), Rej
     if are_known { Ok(()) } else { Err(Rejection::Operation(OperationRefusal::ForeignOrigin)) }
 }
 
-/// Directs an MCP request to the endpoint of its session, and removes the endpoint's mark from the session id.
+/// Directs an MCP request to the endpoint that has its session, and removes from the session id the endpoint hash that shoal has put in
+/// front.
 #[cold]
 pub(super) fn begin(admitted: &mut AdmittedRequest<'_>, parts: &mut Parts, context: &RequestContext) -> Result<(), Rejection> {
     if parts.extensions.get::<ShownTools>().is_some() {

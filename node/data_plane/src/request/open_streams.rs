@@ -76,7 +76,8 @@ impl OpenStreams {
         }
     }
 
-    /// The number of streams that have made no progress for `most`, counted from the first check that found none.
+    /// Returns the number of streams that have made no progress for the duration `most`. A stream's time counts from the first call that
+    /// found it without progress.
     pub fn count_stalled(&mut self, now: Instant, most: Duration) -> usize {
         let mut stalled = 0;
         for stream in &mut self.open {

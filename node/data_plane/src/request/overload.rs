@@ -16,7 +16,8 @@ use config::LimitMode;
 use http::request::Parts;
 use std::{sync::Arc, time::Duration};
 
-/// Callers are told to come back after between one and this many seconds, so that they do not all come at once.
+/// The largest `Retry-After` for a request that is refused for overload, in seconds. The value varies from 1 to this, so that callers do
+/// not all come back at once.
 const RETRY_AFTER_MAX: u64 = 4;
 
 #[inline(always)]
@@ -64,8 +65,8 @@ pub(super) fn retry_after(random: u64) -> Duration {
     Duration::from_secs(1 + random % RETRY_AFTER_MAX)
 }
 
-/// Returns a hash of the caller that is the same on every node. The users of one application are callers of their own, and the keys of one
-/// client are not.
+/// Returns a hash of the caller that is the same on every node. Different users of one application get different hashes, while all API keys
+/// of one client get the same.
 fn caller_hash(request: &KeyInputs<'_>) -> u64 {
     match request.identity {
         Some(identity) if matches!(identity.credential, Credential::ApiKey(_)) => stable_hash(&[identity.client.name.as_bytes()]),

@@ -33,7 +33,7 @@ pub(super) enum PreparedAction<'a> {
     Enqueue(PreparedForward<'a>),
     /// The response gives the status of a request that was stored in a queue.
     QueueStatus,
-    /// The response that replaces `Forward` once the cache has one or a file has been found.
+    /// The request is not forwarded after all, because the cache or a static file has provided this response.
     Answered(Option<Response<ResponseBody>>),
 }
 
@@ -42,7 +42,7 @@ pub(super) struct PreparedForward<'a> {
     pub(super) request: UpstreamRequest,
     /// The pending gRPC call, once the request has been translated into one. The caller gets its response in another form.
     pub(super) call: Option<Box<PendingCall>>,
-    /// The request as the caller has sent it. `None` as long as `request` still has everything unchanged that later steps read.
+    /// A copy of the request as the caller sent it. `None` as long as nothing that later steps read has been changed in `request`.
     pub(super) sent: Option<Box<SentRequest>>,
 }
 
@@ -131,7 +131,7 @@ fn upstream_request(
     }
 }
 
-/// Puts the body under its limits. It is kept for another attempt if the method is idempotent.
+/// Applies the size and pace limits to a request body. If the method is idempotent, the body is also buffered for retries.
 fn upload(body: IncomingBody, method: &Method, live: &LiveRoute, context: &mut RequestContext) -> AttemptBody {
     if body.is_end_stream() {
         return AttemptBody::Empty;

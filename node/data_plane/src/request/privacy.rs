@@ -14,7 +14,8 @@ const FOR_CDNS: [HeaderName; 5] = [
     HeaderName::from_static("cloudflare-cdn-cache-control"),
 ];
 
-/// Marks the response `private`, unless the route or its endpoint says that it is for all. Comes after the route's edits.
+/// Marks a response for an authenticated caller as `Cache-Control: private`, unless the route or its endpoint says that it may be shared.
+/// Runs after the route's header edits.
 #[inline(never)]
 pub(super) fn mark(response: &mut Response<ResponseBody>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
     let live = admitted.live_route;
@@ -47,7 +48,7 @@ pub(super) fn mark(response: &mut Response<ResponseBody>, admitted: &AdmittedReq
     }
 }
 
-/// Marks a processor's own response to a known caller as `private`, unless it says `public`.
+/// Marks the response that an external processor has given to an authenticated caller as `Cache-Control: private`, unless it says `public`.
 pub(super) fn mark_answer_of_processor(headers: &mut HeaderMap, context: &RequestContext) {
     if context.report.identity.is_none() || says(headers, &["public"]) {
         return;

@@ -112,7 +112,8 @@ pub(super) async fn response(
     Ok(())
 }
 
-/// Counts what a processor has said, and decides whether the request goes on. One that has passed may have left a remark for the log.
+/// Records an external processor's result in the metrics and for the log, and returns the rejection if the request must stop. If the
+/// processor has let the request pass, `ended` may hold a note for the log.
 fn conclude(
     processor: &LiveProcessor,
     ended: Result<Option<String>, Stop>,

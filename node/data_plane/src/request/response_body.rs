@@ -39,7 +39,8 @@ pub struct ResponseBody {
     source: ResponseSource,
     /// The request's context. `None` once the request has been reported.
     context: Option<Box<RequestContext>>,
-    /// Whether a frame may be ready that the HTTP/2 connection has not polled for.
+    /// Whether the response counts as waiting for its HTTP/2 caller: its head or a frame was handed over, and the connection has not polled
+    /// for the next frame yet.
     is_held: bool,
 }
 
@@ -48,7 +49,8 @@ enum ResponseSource {
     /// shoal's own response message to a gRPC call. `None` once only its status is left to send.
     Message(Option<Bytes>),
     Streamed(StreamedBody),
-    /// A streamed body for an HTTP/2 caller, which may stop reading one response and go on with others.
+    /// A streamed body for an HTTP/2 caller, which may stop reading this response and go on with others. It is shared with the connection's
+    /// task, which can then end it.
     Shared(Arc<SharedBody>),
 }
 
@@ -91,12 +93,12 @@ pub(crate) enum UpstreamBody {
         body: Box<UpstreamBody>,
         translation: Box<TranslatedBody>,
     },
-    /// A body that passes unchanged, while its cost is read from it or a copy is kept.
+    /// A body that passes unchanged while `watcher` sees its bytes, to read the request's rate limit cost or to keep a copy.
     Watched {
         body: Box<UpstreamBody>,
         watcher: Box<dyn BodyWatcher>,
     },
-    /// A body that passes unchanged until its caller signs out.
+    /// A body that passes unchanged, and is cut off if a logout ends the caller's login session.
     OfSession {
         body: Box<UpstreamBody>,
         logout: Logout,
@@ -349,7 +351,7 @@ impl ResponseBody {
         body
     }
 
-    /// A streamed body. If it is empty, its connection is released at once.
+    /// Creates a response body that streams from an endpoint. If it is empty, the endpoint's connection is released at once.
     pub(crate) fn streamed(mut streamed: StreamedBody) -> Self {
         if streamed.upstream_body.is_end_stream() {
             streamed.upstream_body.release();
@@ -441,8 +443,8 @@ impl ResponseBody {
         }
     }
 
-    /// Ends the request if its deadline has passed, and returns whether it has. Otherwise the deadline wakes the task. This is for a body
-    /// that is not polled while a piece of it waits for the caller's window.
+    /// Ends the request if its deadline has passed, and returns whether it has. Otherwise the task is woken at the deadline. This is for a
+    /// body that is not polled while its data waits for the caller's HTTP/2 flow-control window.
     pub(crate) fn end_if_late(&mut self, cx: &mut Context<'_>) -> bool {
         let is_late = self.context.is_some() && matches!(&self.source, ResponseSource::Shared(shared) if shared.is_late(cx));
         if is_late {
@@ -512,8 +514,8 @@ impl ResponseBody {
 }
 
 impl ResponseSource {
-    /// Takes a body into memory if it has arrived with its head, as most do. It then needs no connection, and no watch for a caller that
-    /// stalls.
+    /// Moves an HTTP/1.1 endpoint's response body into memory if all of it has arrived with the head, as most do. The connection is then
+    /// released, and the response need not be watched for a caller that stops reading.
     #[inline]
     fn take_if_arrived(&mut self) {
         if let Self::Streamed(StreamedBody { upstream_body, .. }) = self
@@ -580,7 +582,7 @@ impl Body for ResponseBody {
         Poll::Ready(body.record(frame))
     }
 
-    /// Whether the body has ended. The codecs ask several times for each response, so the usual case takes no function call.
+    /// Whether the body has ended. The HTTP codecs call this several times for each response, so a body in memory is handled inline.
     #[inline]
     fn is_end_stream(&self) -> bool {
         if let ResponseSource::Whole(body) = &self.source { body.is_none() } else { self.source.is_end_stream() }

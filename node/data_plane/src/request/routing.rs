@@ -110,8 +110,8 @@ pub(super) fn choose_operation<'a>(
     Ok(&live.operations[position])
 }
 
-/// Returns the position of the request's OpenAPI operation. `None` if the request passes without an operation: in shadow mode, and as the
-/// preflight of one.
+/// Returns the position of the request's OpenAPI operation among those of the route. `None` if the request matches none and passes anyway:
+/// in shadow mode, or as the CORS preflight for an operation.
 pub(super) fn find_operation(
     operations: &RouteOperations,
     route: &Route,
@@ -166,7 +166,7 @@ pub(super) fn check_route<'a>(
     limits::check_network(&route.networks, checked.origin.client_ip)
 }
 
-/// Refuses spellings of a path that the route does not allow.
+/// Refuses a path with an encoded slash, a semicolon or a double escape, unless the route allows it.
 #[inline]
 pub(super) fn check_spelling(path: &NormalPath<'_>, route: &Route) -> Result<(), Rejection> {
     if path.encoded_slash && !route.encoded_slash {

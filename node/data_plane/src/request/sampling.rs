@@ -33,7 +33,7 @@ pub struct RoutedRequest<'a> {
     pub(super) arrival: &'a Arrival<'a, 'a>,
 }
 
-/// A sampled request whose parameters and body are still to be checked.
+/// A request's entry in the traffic sample, held while its parameters and body are still to be validated.
 pub(super) struct Sampled {
     request: Arc<SampledRequest>,
     /// The body's content headers, until the body is read. `None` if no schema could apply to it.

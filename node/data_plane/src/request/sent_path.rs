@@ -23,16 +23,17 @@ const SHOWN_MAX: usize = 200;
 
 #[derive(Default)]
 pub(crate) struct SentPath {
-    /// The path that the endpoint gets. `None` if that is made from the normal form.
+    /// The path as the caller sent it, without a stripped prefix, for the endpoint. `None` if the endpoint's path is made from the
+    /// normalised one.
     pub(super) text: Option<String>,
-    /// The unescaped path for the endpoint, if the caller has sent bytes that a URI may not contain, which `text` has escaped.
+    /// The endpoint's path as raw bytes, if the caller has sent bytes that a URI may not contain. `text` has those percent-encoded.
     pub(super) raw: Option<Box<[u8]>>,
     /// The ways in which an endpoint may interpret an ambiguous request path. Empty unless the route has CEL expressions.
     pub(super) readings: Vec<String>,
 }
 
-/// On a transparent route, decides whether the endpoint gets the path as it was sent. `live` is the route for the request's version and
-/// operation.
+/// On a `transparent` (pass-through) route, decides whether the endpoint gets the path as it was sent rather than normalised. `live` is the
+/// route's variant for the request's API version and operation.
 #[inline(always)]
 pub(super) fn check(live: &LiveRoute, checked: &mut CheckedRequest<'_>, parts: &Parts, arrival: &Arrival<'_, '_>) -> Result<(), Rejection> {
     if live.route.transparent {
@@ -84,7 +85,7 @@ fn decide(
     Ok(Some(Box::new(SentPath { text, raw: raw.map(Into::into), readings: if live.has_expressions { readings } else { Vec::new() } })))
 }
 
-/// What `strip_prefix` removes, as routes match it. Empty without that key.
+/// Returns the start of the normalised path that the route's `strip_prefix` removes. Empty if the route has no `strip_prefix`.
 fn stripped_prefix<'c>(route: &Route, checked: &'c CheckedRequest<'_>) -> &'c str {
     match &route.request.path {
         Some(PathRewrite::StripPrefix(prefix)) => checked.path.match_text().get(..prefix.len()).unwrap_or_default(),
@@ -112,8 +113,8 @@ struct ReadRequest<'r> {
 }
 
 impl ReadRequest<'_> {
-    /// Whether no route or rule looks beyond the start of the path, so that the ways in which an endpoint may read the rest need not be
-    /// listed.
+    /// Whether the unambiguous start of the path alone decides which route and rules apply, so that the ways in which an endpoint may
+    /// interpret the rest need not be checked.
     fn is_decided_by(&self, start: &StableStart) -> bool {
         let LiveRoute { route, version, has_expressions, .. } = self.live;
         let snapshot = self.arrival.snapshot;
@@ -158,8 +159,8 @@ impl ReadRequest<'_> {
         Ok(readings)
     }
 
-    /// Describes a route or rule that applies to this interpretation of an ambiguous path, and that the request has not passed. The text
-    /// follows "which" in a message.
+    /// Describes the route or rule that applies to this interpretation of an ambiguous path, if the request has not been checked against
+    /// it. The text, such as "has no route", follows "which" in a message.
     fn other_rule(&self, reading: &str) -> Result<Option<String>, Rejection> {
         let Self { live, checked, parts, arrival, .. } = *self;
         let snapshot = arrival.snapshot;

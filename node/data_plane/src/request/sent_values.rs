@@ -15,8 +15,7 @@ pub(super) const REPEATED: &str = "is sent more than once";
 pub(super) const NOT_UTF8: &str = "is not UTF-8";
 
 struct SentText {
-    /// The lines of a header with commas between them, or the first value of a cookie or a parameter that is not empty. `None` if it is not
-    /// UTF-8.
+    /// All values of a header joined by commas, or the first non-empty value of a cookie or query parameter. `None` if it is not UTF-8.
     text: Option<String>,
     is_repeated: bool,
 }

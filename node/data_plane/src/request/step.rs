@@ -40,7 +40,7 @@ impl<F: Future> Future for SeparateStep<F> {
     }
 }
 
-/// The result of a request's step, with the value that a skipped step returns.
+/// The result type of an optional step of request handling. `SKIPPED` is the result if the step does not run.
 pub(super) trait StepResult {
     const SKIPPED: Self;
 }

@@ -89,7 +89,7 @@ pub struct TokenService {
 }
 
 impl TokenPage {
-    /// The page at this path, if the listener serves it.
+    /// Returns the token service's page at this path, such as `/auth`, if the listener serves it.
     pub(crate) fn of(path: &str, listener: &ListenerConfig, tokens: &TokensConfig) -> Option<Self> {
         if !listener.serve_auth && !listener.serve_jwks {
             return None;
@@ -111,7 +111,7 @@ impl TokenPage {
         }
     }
 
-    /// Whether a request for the page has a body.
+    /// Whether requests for this page of the token service carry a form in their body.
     pub(crate) fn takes_form(self) -> bool {
         matches!(self, Self::Token | Self::Revoke | Self::Introspect)
     }
@@ -310,7 +310,7 @@ fn write_revocation(service: &TokenService, id: RecordId, client: &Arc<str>) -> 
     write_and_send(service, edit).map(|_| ()).map_err(|why| OAuthError::unavailable(format!("the token was not revoked: {why}")))
 }
 
-/// Changes a record on this node, and sends it to the others. Blocks.
+/// Writes a change to a replicated record, such as a signing key, on this node, and sends it to the other nodes. Blocks.
 fn write_and_send(service: &TokenService, edit: RecordEdit) -> Result<Record, RecordWriteError> {
     let id = edit.id;
     let changed = service.records.write(vec![edit])?;
@@ -320,7 +320,7 @@ fn write_and_send(service: &TokenService, edit: RecordEdit) -> Result<Record, Re
     changed.into_iter().find(|record| record.id == id).ok_or(RecordWriteError::NotCaughtUp)
 }
 
-/// Whether this client has asked for the token.
+/// Whether the token was issued to this client, according to its `client_id` claim.
 fn is_tokens_client(token: &SignedToken, client: &Client) -> bool {
     token.claims.get("client_id").and_then(Value::as_str) == Some(&client.name)
 }

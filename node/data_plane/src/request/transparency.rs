@@ -36,7 +36,7 @@ fn routes_of<'s>(arrival: &Arrival<'_, 's>) -> Option<&'s TransparentRoutes> {
     arrival.snapshot.transparent.as_ref().filter(|routes| routes.are_at(&arrival.connection.listener.name))
 }
 
-/// Checks a head again with the limits for transparent routes, after the listener's own limits have refused it.
+/// Checks a request head again with the limits for `transparent` (pass-through) routes, after the listener's own limits have refused it.
 #[cold]
 pub(super) fn check_head(
     error: RequestHeadError,
@@ -52,7 +52,7 @@ pub(super) fn check_head(
     Ok(head)
 }
 
-/// Normalises a path leniently if it has no strict normal form, so that a transparent route can be found.
+/// Normalises a path leniently after strict normalisation has failed, so that a `transparent` (pass-through) route can still match it.
 #[cold]
 pub(super) fn read_path(
     error: TargetError,
@@ -66,7 +66,8 @@ pub(super) fn read_path(
     Ok(request_target::normalise_leniently(arrival.uri.path())?)
 }
 
-/// Takes out the headers with underscores that the listener drops. One that keeps them drops only those that imitate shoal's own.
+/// Sets aside the headers with underscores in their names if the listener drops such headers. If it keeps them, only those are set aside
+/// that would be one of shoal's reserved headers with hyphens.
 #[cold]
 pub(super) fn take_underscored(headers: &mut HeaderMap, rule: UnderscoreRule, aside: &mut MaybeSetAside) {
     let is_dropped = |name: &HeaderName| rule == UnderscoreRule::Drop && name.as_str().contains('_');
@@ -154,7 +155,7 @@ fn give_back(
     Ok(())
 }
 
-/// Whether an endpoint could take the header for one that shoal sets, removes or decides by.
+/// Whether this header, with its underscores read as hyphens as an endpoint may do, is one that shoal sets, removes or bases a decision on.
 fn imitates(name: &HeaderName, live: &LiveRoute, arrival: &Arrival<'_, '_>) -> bool {
     let hyphened = head_checks::hyphened(name);
     head_checks::is_reserved(&hyphened)

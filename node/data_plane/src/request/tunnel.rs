@@ -31,7 +31,7 @@ pub(crate) struct TunnelCaller {
     connection: Arc<ConnectionContext>,
     identity: Option<Arc<Identity>>,
     route: Option<RouteId>,
-    /// The bytes read from the caller and from the endpoint that usage has not counted yet.
+    /// The bytes read from the caller and from the endpoint that have not been added to the usage statistics yet.
     bytes: [AtomicU64; 2],
 }
 

@@ -74,7 +74,8 @@ impl UpstreamHead<'_> {
         }
     }
 
-    /// Makes the header changes of the service and the route. They come after everything that shoal writes, so that they win.
+    /// Applies the request header edits of the service and the route. They come after the headers that shoal itself writes, so that they
+    /// take precedence.
     #[inline(always)]
     pub fn edit(self, parts: &mut Parts, request_id: &RequestId, is_h1: bool) {
         let Self { checked, live, target, identity } = self;
@@ -107,7 +108,7 @@ impl UpstreamHead<'_> {
     }
 }
 
-/// The value of `Upgrade`, among the extensions of a request while its other headers are changed.
+/// A request extension that saves the value of `Upgrade` while the request's other headers are changed.
 #[derive(Clone)]
 struct OfferedProtocols(Option<HeaderValue>);
 

@@ -22,7 +22,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request
 use http_body::Body as _;
 
 /// The state that a route with external processors keeps from a request until its response: their open streams, and the caller's
-/// conditions.
+/// conditional headers.
 #[derive(Default)]
 pub(super) struct Awaited {
     pub(super) streams: OpenStreams,
@@ -47,8 +47,8 @@ pub(super) fn takes(live: &LiveRoute) -> bool {
     live.reads_responses
 }
 
-/// Changes a request to ask for the whole response, uncompressed, and with the caller's entity tags in the form that the endpoint, file or
-/// cache knows.
+/// Prepares a request whose response body will be inspected or edited: asks for the whole body, uncompressed, and gives the caller's ETags
+/// the form that the endpoint, file or cache knows.
 #[inline(never)]
 pub(super) fn ask(
     awaited: &mut Option<Box<Awaited>>,
@@ -136,7 +136,8 @@ pub(super) fn is_at_hand(response: &Response<ResponseBody>, size_max: u64) -> bo
     is_small && head.coding.is_some() && !head.is_packed() && !is_partial(response)
 }
 
-/// Returns the body for a processor, uncompressed, and leaves it in the response. A body that cannot be shown so never reaches the caller.
+/// Reads and decompresses the response body for an external processor, and leaves it in the response. If that is not possible, the request
+/// fails, so that the caller never gets an uninspected body.
 pub(super) async fn read(
     response: &mut Response<ResponseBody>,
     size_max: u64,
@@ -174,7 +175,7 @@ pub(super) fn describe(headers: &mut HeaderMap, body: &WholeBody) {
     }
 }
 
-/// Replaces the response body by the one that a processor has made. The head describes it already.
+/// Replaces the response body by the one that an external processor has made. The headers must already describe the new body.
 pub(super) fn replace(response: &mut Response<ResponseBody>, body: WholeBody, context: &RequestContext) {
     response.extensions_mut().insert(ProcessedBody(crc32fast::hash(&body.bytes)));
     *response.body_mut() = if context.method() == Method::HEAD { WholeBody::default() } else { body }.into();

@@ -40,7 +40,7 @@ pub const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of bytes in one buffer from which it is written without waiting for `FLUSH_INTERVAL`.
 const FLUSH_SIZE: usize = 64 * 1024;
 
-/// Size of one buffer, in bytes.
+/// The size limit of each buffer of access log lines, in bytes.
 const BUFFER_MAX: usize = 1024 * 1024;
 
 /// Memory that a thread keeps for encoding after a long line, in bytes.
@@ -50,7 +50,7 @@ const SCRATCH_MAX: usize = 16 * 1024;
 #[derive(Debug)]
 pub struct AccessLog {
     buffers: Box<[LineBuffer]>,
-    /// Index of the buffer for the next thread.
+    /// The index of the line buffer that is assigned to the next thread that logs for the first time.
     next: AtomicUsize,
     /// Notified when there are lines to write.
     work_available: Notify,
@@ -77,7 +77,7 @@ enum LogDestination {
 
 struct LineScratch {
     text: Vec<u8>,
-    /// Index of the buffer that this thread uses.
+    /// The index of the access log buffer to which this thread appends its lines.
     home: Option<usize>,
 }
 
@@ -184,8 +184,8 @@ impl AccessLog {
         }
     }
 
-    /// Appends a line to a buffer, and returns whether there was room. Other threads hold the lock only to add a line or to exchange the
-    /// buffer.
+    /// Appends a line to the buffer with the index `home`, and returns whether there was room. Other threads hold that buffer's lock only
+    /// briefly, to add a line or to swap the buffer.
     fn buffer_line(&self, home: usize, text: &[u8]) -> bool {
         let mut buffer = lock(&self.buffers[home % self.buffers.len()].0);
         let before = buffer.len();

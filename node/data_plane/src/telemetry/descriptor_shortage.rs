@@ -9,16 +9,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A shortage ends when accepting has not failed for this long. During a shortage single connections are still accepted.
+/// A shortage of file descriptors counts as over when accepting connections has not failed for this long. One success is not enough,
+/// because some connections are still accepted during a shortage.
 const OVER_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub struct DescriptorShortage {
-    /// When accepting failed last.
+    /// When accepting a connection last failed for lack of file descriptors.
     last: Mutex<Option<Instant>>,
 }
 
-/// Which limit on descriptors was reached.
+/// Which limit on file descriptors was reached: that of the process or that of the machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ShortageScope {
     Process { limit: u64 },

@@ -51,7 +51,8 @@ pub struct Metrics {
     /// The number of exposed metric lines, not counting those in which series beyond `max_series` are merged under `_other`.
     series: AtomicUsize,
     series_max: AtomicUsize,
-    /// The counter of series beyond `max_series`. It is a handle to the cell in its family, so that counting needs no look-up.
+    /// Counts the series that were merged under `_other` because `max_series` was reached. It is a direct handle to that metric, so that
+    /// counting needs no look-up.
     dropped: Counter,
     /// The configuration objects that have metric series and may no longer be configured. Routes and services, of which there are
     /// thousands, are here only until they are found in a configuration revision.

@@ -25,7 +25,7 @@ pub struct NodeStats {
     pub(crate) hints: super::hints::HintLog,
     pub descriptor_shortage: DescriptorShortage,
     pub process: ProcessMetrics,
-    /// Names of the certificates that have a metric.
+    /// The names of the certificates whose expiry is exported as a metric.
     certificates: Mutex<HashSet<String>>,
 }
 

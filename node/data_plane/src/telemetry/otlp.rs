@@ -84,7 +84,7 @@ pub(crate) struct Collector {
     pub(crate) tls: Option<UpstreamTls>,
     url: String,
     headers: HeaderMap,
-    /// The encoded fields `resource` and `scope`, which come before the items.
+    /// The encoded OTLP fields `resource` and `scope`, which precede the spans or log records in each export request.
     resource: Vec<u8>,
     scope: Vec<u8>,
 }

@@ -38,7 +38,7 @@ impl RequestId {
         Self::new(wall, chance)
     }
 
-    /// The id of a request that has exactly one, of 1 to 128 visible ASCII characters.
+    /// Returns the id in `X-Request-Id`, if the request has exactly one such header and its value is 1 to 128 visible ASCII characters.
     pub fn given(headers: &HeaderMap) -> Option<Self> {
         let mut given = headers.get_all(&X_REQUEST_ID).iter();
         let (Some(id), None) = (given.next(), given.next()) else { return None };
@@ -46,7 +46,7 @@ impl RequestId {
         is_valid.then(|| Self(RequestIdValue::External(id.clone())))
     }
 
-    /// Creates an id. A time before 1970 counts as 1970.
+    /// Creates a request id, a UUID of version 7, from the time and the random bits in `chance`. A time before 1970 counts as 1970.
     pub fn new(wall: SystemTime, chance: [u64; 2]) -> Self {
         let millis = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let high = millis << 16 | 0x7000 | chance[0] & 0x0fff;

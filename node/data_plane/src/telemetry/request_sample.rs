@@ -23,7 +23,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The limits of the request sample: count, bytes and age. Beyond any of them, the oldest requests are forgotten.
+/// The most requests that the traffic sample keeps. `BYTES_MAX` and `AGE_MAX` limit their size and age. Beyond any of these limits, the
+/// oldest requests are removed.
 const REQUESTS_MAX: usize = 5_000;
 const BYTES_MAX: usize = 8 << 20;
 const AGE_MAX: Duration = Duration::from_secs(600);
@@ -32,8 +33,8 @@ const AGE_MAX: Duration = Duration::from_secs(600);
 const BYTES_PER_COST: usize = 2_048;
 
 pub struct RequestSample {
-    /// The sampling mask of each route slot. A request is sampled if its random number has no bit of its route's mask, and none of the
-    /// node's.
+    /// The bit mask that sets the sampling rate of each route, by its `SampleSlot`. A request is sampled if its random number has no bit in
+    /// common with its route's mask or with `node_mask`.
     route_masks: Box<[AtomicU32; SampleSlot::COUNT]>,
     node_mask: AtomicU32,
     kept: Mutex<KeptRequests>,

@@ -12,9 +12,10 @@ pub struct RuleNotes {
     processors: Vec<(Arc<str>, ProcessorResult)>,
     /// The error of the first processor that has failed.
     pub processor_error: Option<String>,
-    /// Why a login has failed, or a session does not count or was not refreshed.
+    /// Why a browser login has failed, or why a login session was not accepted or not refreshed.
     pub login: Option<String>,
-    /// Whether the reason in `login` came by way of the browser, and not from the issuer itself.
+    /// Whether the reason in `login` comes from the `error` parameter of the callback URL, which anybody can forge, and not from the issuer
+    /// itself.
     pub(crate) is_login_error_relayed: bool,
     /// The URL at which a failed browser login can be started again, as HTML for the error page.
     pub(crate) login_link: Option<String>,
@@ -26,7 +27,7 @@ pub struct RuleNotes {
     /// The mirrors that were chosen for the request, each with `copied` or the reason why it got no copy.
     pub mirrors: Vec<(ServiceName, &'static str)>,
     pub hint: Option<Hint>,
-    /// The title of shoal's own server error.
+    /// The title of the error, if shoal itself has rejected a routed request with a 5xx.
     pub(crate) failure: Option<&'static str>,
 }
 

@@ -183,7 +183,8 @@ impl<const N: usize> Deref for HexText<N> {
     }
 }
 
-/// Writes two digits for each byte, eight at a time. `bytes` must have a multiple of four, and `text` twice as many.
+/// Writes two hexadecimal digits into `text` for each byte, eight digits at a time. The length of `bytes` must be a multiple of four, and
+/// that of `text` twice as much.
 pub(super) fn write_hex(text: &mut [u8], bytes: &[u8]) {
     const EACH: u64 = u64::from_ne_bytes([1; 8]);
     for (digits, word) in text.as_chunks_mut::<8>().0.iter_mut().zip(bytes.as_chunks::<4>().0) {

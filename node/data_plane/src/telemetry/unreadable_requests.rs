@@ -20,7 +20,7 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// The most pairs of caller address and cause for which unparsable requests are counted separately.
 const KINDS_MAX: usize = 1024;
 
-/// Why a request was refused, and how the node responded.
+/// Why a request that could not be parsed was refused, and how the node responded.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct UnreadableCause {
     /// The status of the node's response. `None` if the connection was closed without a response.

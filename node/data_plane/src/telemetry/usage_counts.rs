@@ -24,7 +24,7 @@ const PAIRS_MAX: usize = 32_768;
 /// The number of latency buckets: one for each bound, and one for all longer times.
 pub(crate) const LATENCY_BUCKETS: usize = REQUEST_BOUNDS.len() + 1;
 
-/// What a completed request adds to usage.
+/// What a completed request adds to the usage statistics.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UsedRequest {
     pub(crate) outcome: UsageOutcome,
@@ -45,8 +45,8 @@ pub(crate) enum UsageOutcome {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UsingClient<'a> {
     pub(crate) name: &'a Arc<str>,
-    /// Whether the client has shown an API key. Such clients have their own share of the rows in usage statistics, which invented names
-    /// cannot take.
+    /// Whether the client has shown an API key. Usage statistics reserve a share of their rows for such clients, so that callers with
+    /// made-up client names cannot displace them.
     pub(crate) has_record: bool,
 }
 
@@ -79,8 +79,8 @@ pub(crate) struct PairCounts {
 #[derive(Debug, Default)]
 pub(crate) struct UsageCounts {
     workers: PerWorker<Mutex<WorkerTable>>,
-    /// Wakes the task that stores usage counts when a table is half full, and at the first request: until that is stored, no usage report
-    /// could show that a killed node has lost counts.
+    /// Wakes the task that stores usage counts when a worker's table is half full, and at the node's first request. Until something is
+    /// stored, a usage report could not show that counts were lost if the node is killed.
     pub(crate) filling: Notify,
     has_counted: AtomicBool,
 }

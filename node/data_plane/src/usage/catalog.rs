@@ -23,8 +23,8 @@ use tokio::time::{sleep, timeout};
 const FETCH_INTERVAL: Duration = Duration::from_secs(5);
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How many times a new node without usage files looks for cluster members. Until then it assumes that each member may know of earlier
-/// usage files.
+/// How many times a new node without usage files polls for cluster members. Until these polls are over, it assumes that each member it
+/// meets may know of earlier usage files.
 const FIRST_LOOKS: usize = 300;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);

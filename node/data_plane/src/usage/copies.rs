@@ -112,7 +112,8 @@ impl Usage {
         }
     }
 
-    /// Fetches a usage file from a member. A file that changes meanwhile, or does not fit, is left for the next offer.
+    /// Fetches a usage file from a member. If the file changes meanwhile, or the fetched versions do not continue the local copy, nothing
+    /// is stored until the member offers it again.
     async fn fetch_file(self: &Arc<Self>, from: &str, id: u64) -> Result<(), AskFailure> {
         let after = self.with_state(move |_, state| state.store.files.get(&id).map_or(0, |file| file.intact_version())).await;
         let mut whole: Piece = self.ask_peer(from, Question::Fetch(Fetch { id, after, received: 0 })).await?;

@@ -73,17 +73,17 @@ pub fn prospect(
 /// The predicted result of a route's validation for a request whose body is not available.
 #[derive(Default)]
 pub struct ForeseenChecks {
-    /// The rejection that follows from the head alone, if any.
+    /// The rejection that can be predicted from the request head alone, if any.
     pub rejection: Option<Rejection>,
-    /// The schemas that the body has to match as it is sent.
+    /// The schemas that the body has to match as the caller sends it, without the route's edits.
     pub schemas: Vec<Arc<BodySchema>>,
-    /// The request validation checks whose result cannot be predicted: what each is about, and a string that changes whenever the check
-    /// does.
+    /// The validation checks whose result cannot be predicted. Each has a description of what it checks, such as a parameter, and a
+    /// fingerprint of its rule, which changes whenever the rule does.
     pub unknown: Vec<(String, String)>,
 }
 
-/// Predicts a route's checks for `diff --impact`. `is_known` says whether the request has the value of a parameter as it was sent. Returns
-/// `None` if the route checks nothing.
+/// Predicts the result of a route's request validation for `diff --impact`, without the body. `is_known` says whether a parameter's
+/// original value is available. Returns `None` if the route validates nothing.
 pub fn foresee_checks(
     admitted: &AdmittedRequest<'_>,
     (parts, has_body): (&Parts, bool),
@@ -255,8 +255,8 @@ impl<'a> IncomingRequest<'a> {
         (kept != query).then(|| PathAndQuery::try_from(format!("{}?{kept}", self.target.path())).expect("parts of a target are one"))
     }
 
-    /// Returns the target of a transcoded gRPC call, with the values that the route sets in place of the fields that the path binds. `None`
-    /// if there are none.
+    /// Returns the request target for a transcoded gRPC call, in which path parameters are replaced by the values that the route's body
+    /// edits `set` for the same message fields. `None` if there are no such values.
     pub(super) fn with_set_fields(
         &self,
         transcoder: &Transcoder,

@@ -54,7 +54,7 @@ impl RequestValues<'_> {
         steps.iter().map(|step| of_step(step).to_string()).collect()
     }
 
-    /// Renders a value of `set` as JSON. Returns `None` if a placeholder has no value.
+    /// Renders as JSON a value that a body edit sets. Returns `None` if one of its placeholders has no value.
     pub(super) fn json(&self, value: &JsonSetValue) -> Option<String> {
         Some(match value {
             JsonSetValue::Fixed(json) => json.to_string(),

@@ -41,7 +41,7 @@ use std::{
 };
 use tokio::{sync::oneshot, time::sleep};
 
-/// How long the caller's response is held back for the rest of the body. After that the caller gets the body as it comes.
+/// How long a cache fetch waits for the complete body before it starts streaming the response to the caller.
 const HELD_FOR: Duration = Duration::from_millis(50);
 
 /// How long other requests may join a cache fetch whose response body has an unknown length and so may never end.
@@ -72,7 +72,7 @@ pub(super) struct Fetch {
     pub(super) keeps_stale: bool,
     /// Whether the endpoint gets the caller's conditional headers, such as `If-None-Match`, and its `Range`.
     pub(super) keeps_conditions: bool,
-    /// Whether the caller has said `no-store`.
+    /// Whether the request has `Cache-Control: no-store`, which forbids storing its response.
     pub(super) is_forbidden: bool,
     pub(super) lead: Option<FetchLead>,
     pub(super) lease: Option<Box<dyn TierLease>>,

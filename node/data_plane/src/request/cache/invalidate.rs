@@ -23,11 +23,11 @@ pub(in crate::request) const X_SHOAL_PURGE: HeaderName = HeaderName::from_static
 /// The cached responses that a modifying request purges, whatever its response says: by host and path, and by tags.
 pub(in crate::request) struct Write {
     route: Arc<Route>,
-    /// The host by which the route was found.
+    /// The host that route matching has used for the request.
     host: String,
     /// The host that the caller named. Behind a proxy it differs from the host by which the route was found.
     public_host: String,
-    /// The path to purge from the cache. `None` if the request is not forwarded, so that only its route can say what it changes.
+    /// The path to purge from the cache. `None` if the request is not forwarded; then only the tags that its route names are purged.
     path: Option<String>,
     named: Vec<Tag>,
 }
@@ -70,7 +70,7 @@ impl Write {
         text.try_into().ok()
     }
 
-    /// Returns what the delivery of a queued message purges, if anything. `route` is the route of the queue's deliveries.
+    /// Returns the cached responses to purge when a queued message is delivered, if any. `route` is the route of the queue's deliveries.
     pub(in crate::request) fn of_message(message: &Message, route: &Arc<Route>) -> Option<Self> {
         let note = message.headers.get(X_SHOAL_PURGE).and_then(|note| note.to_str().ok()).unwrap_or(message.target.path());
         let mut words = note.split(' ');
@@ -86,8 +86,8 @@ impl Write {
         })
     }
 
-    /// Purges the cached responses that the write may have changed. `headers` are those of a successful answer. `is_in_doubt` says whether
-    /// an endpoint has got the write and has not answered.
+    /// Purges the cached responses that this modifying request may have changed. `headers` are those of its response, if that was a
+    /// success. `is_in_doubt` says whether an endpoint has got the request and has not answered.
     pub(in crate::request) fn purge(
         &self,
         headers: Option<(&HeaderMap, Option<LinkMap<'_>>)>,

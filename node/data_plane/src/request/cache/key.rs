@@ -38,7 +38,7 @@ pub type AcceptedCaller = (u32, Arc<Identity>);
 #[derive(Clone)]
 pub(crate) struct ServiceHeaders(pub(crate) Vec<HeaderName>);
 
-/// A request as its endpoint would get it, and what is known of its caller.
+/// The inputs of a cache key: the request as its endpoint would get it, and what is known of its caller.
 pub(super) struct KeyedRequest<'a> {
     pub(super) admitted: &'a AdmittedRequest<'a>,
     pub(super) service: &'a LiveService,
@@ -47,7 +47,8 @@ pub(super) struct KeyedRequest<'a> {
     /// The headers after the route's edits. Those that shoal adds to every request may be missing.
     pub(super) headers: &'a HeaderMap,
     pub(super) has_body: bool,
-    /// Whether the endpoint knows the caller by its connection, as with NTLM. A fetch would not use that connection.
+    /// Whether the caller has authenticated its own connection to the endpoint, as with NTLM. A fetch for the cache would not use that
+    /// connection.
     pub(super) has_private_connection: bool,
     pub(super) accepted: &'a [AcceptedCaller],
     pub(super) service_headers: Option<&'a ServiceHeaders>,
@@ -67,7 +68,7 @@ enum HeaderRole {
     /// `Range`. Byte ranges are cut from the whole cached response; a range in any other unit is part of the cache key.
     Range,
     Credential,
-    /// A precondition that only the endpoint can evaluate.
+    /// `If-Match` or `If-Unmodified-Since`. Only the endpoint can evaluate these, so the request bypasses the cache.
     Precondition,
 }
 
@@ -99,7 +100,8 @@ impl KeyedRequest<'_> {
         Ok(FetchKey { key: writer.finish(), needs_public })
     }
 
-    /// Adds to the cache key what templates and external services have put into headers. Fixed values are among the route's settings.
+    /// Adds to the cache key the request header values that come from the route's templates or from external services. Constant values are
+    /// left out here, because they are part of the route's settings.
     fn write_additions(&self, writer: &mut KeyWriter) {
         let live = self.admitted.live_route;
         let template = self.template();
@@ -156,7 +158,8 @@ impl KeyedRequest<'_> {
     }
 }
 
-/// Adds the caller's identity to a cache key, as far as `per` requires. Returns false if the credentials do not identify it that far.
+/// Adds the caller's identity to a cache key, in as much detail as the sharing rule `per` needs, such as the client or a claim. Returns
+/// false if the credentials do not give that detail.
 pub(in crate::request) fn write_caller(
     admitted: &AdmittedRequest<'_>,
     accepted: &[AcceptedCaller],
@@ -236,7 +239,7 @@ fn is_keyed(part: &ValueTemplatePart) -> bool {
     }
 }
 
-/// Whether the credential tells this caller from all others.
+/// Whether the credential identifies one individual caller. A token without `sub` or `oid`, for example, does not.
 fn names_caller(provider: &LiveProvider, identity: &Identity) -> bool {
     match &identity.credential {
         Credential::ApiKey(_) | Credential::Password(_) | Credential::Webhook(_) | Credential::Certificate(_) => true,

@@ -38,11 +38,11 @@ use tokio::{sync::oneshot, time::timeout};
 /// The most cache lookups that a request makes while it waits for other requests' fetches, before it fetches for itself.
 const ROUNDS_MAX: usize = 4;
 
-/// How long a cache miss waits for the cache that the region's nodes share. A little less than coalesced requests on this node wait, so
-/// that the request that asks that cache is also the one that fetches.
+/// How long a cache miss waits for the region's shared cache. It is a little shorter than the wait of the requests coalesced with it on
+/// this node, so that the request that asked the shared cache is also the one that then fetches from the endpoint.
 const REGION_AWAITED_FOR: Duration = STALLED_AFTER.saturating_sub(Duration::from_millis(250));
 
-/// The response for a cache miss. `None` if the request is forwarded as on any other route.
+/// The response to a request that has missed the cache. `Ok(None)` if the request has to be forwarded as if the route had no cache.
 type Answer = Result<Option<Response<ResponseBody>>, Rejection>;
 
 pub(super) struct Miss<'a> {
@@ -206,7 +206,8 @@ impl<'a> Miss<'a> {
         Some(Ok(Some(respond::from_streamed(response, Some(&self.conditions), &Method::GET))))
     }
 
-    /// Answers from what the cache lookup found, if that needs no waiting. `source` is where a fresh response has come from.
+    /// Answers the request from the result of the cache lookup, if it need not wait for a fetch. `source` is the cache result to report if
+    /// the response is fresh.
     fn without_waiting(&mut self, found: &Found, source: CacheResult, failure: Option<FetchFailure>) -> Option<Answer> {
         if let Some(usable) = &found.usable {
             let age = ResponseAge::of(usable, self.now());
@@ -331,7 +332,7 @@ impl<'a> Miss<'a> {
         }
     }
 
-    /// Whether a 206 is a part of a 200 that would be stored.
+    /// Whether the response is a 206 to the caller's range request, and the cache would store the complete 200 response.
     fn is_part_of_storable(&self, response: &Response<ResponseBody>) -> bool {
         let policy = &*self.route.policy;
         let wall = self.environment.world.wall_time();
@@ -391,7 +392,8 @@ impl<'a> Miss<'a> {
         now.key != before.key || response(&now) != response(before)
     }
 
-    /// Returns the earliest time at which a cache fetch may have begun for its response to be usable.
+    /// Returns the earliest start time of a fetch whose response this request may use. An earlier fetch would predate the last purge, the
+    /// last change of the route's settings or the stale response that was found.
     fn newer_than(&self, found: &Found) -> Instant {
         let stale = found.usable.as_ref().map(|usable| &usable.response);
         let purged = self.environment.cache.last_purge(stale.map_or(&self.tags, |response| &response.tags));

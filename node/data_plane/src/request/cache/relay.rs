@@ -17,7 +17,8 @@ use std::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-/// An idle timeout that never expires in practice. The body that the fetch reads already has the route's limit for pauses.
+/// An idle timeout that never expires in practice, for a body that a cache fetch relays to the caller. The route's idle timeout already
+/// applies where the fetch reads that body from the endpoint.
 const NO_IDLE_LIMIT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 pub(super) struct Relay(mpsc::UnboundedSender<RelayedFrame>);

@@ -67,7 +67,8 @@ pub(super) fn from_coming(stored: &StoredResponse, age: Duration, coming: &Comin
     Some(response)
 }
 
-/// Adapts a streamed response to the caller's method and conditions. `conditions` are those that were not sent to the endpoint.
+/// Turns a streamed response into a 304 if the caller's conditional headers call for one, and drops its body for `HEAD`. `conditions` are
+/// the conditional headers that were not sent to the endpoint.
 pub(super) fn from_streamed(response: Response<ResponseBody>, conditions: Option<&Conditions>, method: &Method) -> Response<ResponseBody> {
     if conditions.is_some_and(|conditions| conditions.select(response.status(), response.headers(), None) == Selection::NotModified) {
         return not_modified(response.into_parts().0.headers);

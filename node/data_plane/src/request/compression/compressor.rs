@@ -21,7 +21,7 @@ const TURN: usize = 16 * 1024;
 /// sends many tiny frames.
 const FRAME_COST: usize = 64;
 
-/// While the endpoint does not pause, smaller pieces of output wait for more.
+/// The least compressed output, in bytes, that is sent to the caller at once. Less is held back until more follows or the endpoint pauses.
 const OUTPUT_MIN: usize = 8 * 1024;
 
 pub(crate) struct Compressor {
@@ -31,7 +31,7 @@ pub(crate) struct Compressor {
     input: Bytes,
     /// Whether the encoder holds data that the caller has not got.
     is_holding: bool,
-    /// Trailers or an error, which follow the last data.
+    /// The trailers or the error to send after the last compressed data.
     last: Option<Result<Frame<Bytes>, ResponseError>>,
     turn_left: usize,
     counters: CompressionCounters,

@@ -54,7 +54,7 @@ impl Encoder {
         self.writer().write_all(data)
     }
 
-    /// Puts out everything that was written, so that the caller can decode it.
+    /// Flushes the compressor, so that its output decodes to everything that was written so far.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         self.writer().flush()
     }
@@ -80,7 +80,7 @@ impl Encoder {
         std::mem::take(self.output()).into()
     }
 
-    /// Returns the rest of the output.
+    /// Ends the compressed stream, and returns the output that has not been taken yet.
     pub(super) fn finish(self) -> io::Result<Bytes> {
         let rest = match self {
             Self::Zstd(encoder) => encoder.finish()?,

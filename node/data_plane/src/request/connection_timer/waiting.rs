@@ -6,13 +6,14 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CallerWait {
-    /// A head is incomplete, an upload does not move, or no response is being read.
+    /// The caller has stopped sending a request head or body, or reads none of its responses.
     Stalled,
     Idle,
 }
 
 impl ConnectionTimer {
-    /// What the connection has waited for during at least `most`. `None` if it makes progress, or if a request may wait for an endpoint.
+    /// Returns how the caller has kept the connection waiting for at least the duration `most`: stalled or idle. `None` if the connection
+    /// makes progress, or if a request may be waiting for an endpoint.
     pub(crate) fn waits_for_caller(&self, most: Duration) -> Option<CallerWait> {
         let now = self.world.now();
         let is_old = |nanos| now.saturating_duration_since(self.at(nanos)) >= most;
@@ -32,7 +33,8 @@ impl ConnectionTimer {
         (active == 0 && is_old(self.since.load(Relaxed))).then(|| if self.is_in_head() { CallerWait::Stalled } else { CallerWait::Idle })
     }
 
-    /// Whether at least one HTTP/2 response has waited for the caller during `most`: more streams have stalled than can wait for endpoints.
+    /// Whether the caller has left an HTTP/2 response unread for the duration `most`. That is so if more streams have stalled than there
+    /// are requests that may be waiting for an endpoint.
     pub(crate) fn has_unread_response(&self, most: Duration) -> bool {
         let at_endpoints = self.active.load(Relaxed).saturating_sub(self.held_responses.load(Relaxed));
         self.streams().count_stalled(self.world.now(), most) > at_endpoints

@@ -90,7 +90,7 @@ pub struct RequestReport {
     rejected_with: Option<StatusCode>,
 }
 
-/// The state of a limit after a request.
+/// What the caller has left of a rate limit after a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RemainingLimit {
     /// The limit's index among the limits of the route.

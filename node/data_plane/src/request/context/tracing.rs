@@ -25,7 +25,7 @@ pub(super) struct RequestTracing {
     is_sampled: bool,
     /// Whether the trace is propagated to endpoints. Otherwise they get what the caller has sent, or nothing.
     is_told: bool,
-    /// Whether the caller speaks gRPC, and the status that it has got.
+    /// Whether the caller has sent a gRPC call. `grpc_status` is the status that it has got.
     is_grpc: bool,
     grpc_status: Option<GrpcStatus>,
     /// Whether endpoints get a gRPC call, whatever the caller speaks.

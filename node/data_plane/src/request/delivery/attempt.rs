@@ -49,7 +49,7 @@ enum Answer {
     Failed,
     /// The service takes no queued message now, so delivery is postponed. The value is its `Retry-After`, if any.
     Busy(Option<Duration>),
-    /// The service will never accept this message.
+    /// The service has refused the queued message permanently, so it is not retried.
     Refused,
 }
 

@@ -32,7 +32,8 @@ pub(super) struct Deliverer {
     unrecorded: Vec<(Position, Progress)>,
     /// The position up to which the queue's files have been read. `None` until they have been read once.
     read_up_to: Option<Position>,
-    /// The position of the first message of the current broker connection; earlier ones are back in the broker. `None` for a queue on disk.
+    /// The position of the first message received on the current broker connection. Earlier messages have gone back to the broker for
+    /// redelivery. `None` for a queue on disk.
     first_held: Option<Position>,
 }
 
@@ -113,7 +114,8 @@ impl Deliverer {
         }
     }
 
-    /// Tells the broker connection which messages are finished, and how many more are wanted. Returns whether a settlement is still unsent.
+    /// Tells the broker connection which messages to acknowledge as finished, and how many more to fetch. Returns whether an
+    /// acknowledgement has yet to be sent to the broker.
     fn tell_broker(&mut self) -> bool {
         let link = &self.queue.broker;
         let snapshot = self.environment.snapshot.load();

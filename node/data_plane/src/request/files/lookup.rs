@@ -26,7 +26,8 @@ const DIGESTED_MAX: u64 = 64 << 20;
 pub(super) struct FileSearch {
     /// The request path in normal form, after the route's rewrite.
     pub(super) path: String,
-    /// Whether the caller can be sent to its path with a slash at the end.
+    /// Whether a request for a directory may be redirected to the same path with a trailing slash, which requires that the route matches
+    /// that path too.
     pub(super) may_add_slash: bool,
     /// The codings that the caller accepts, the best first. Empty unless the route has precompressed files.
     pub(super) codings: Vec<ContentCoding>,
@@ -46,7 +47,8 @@ pub(super) enum Found {
 pub(super) struct OpenFile {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) stamp: FileStamp,
-    /// A hash of the file's content. Builds and deployments give different files the same size and time.
+    /// A hash of the file's content. Size and modification time do not identify it, because builds and deployments can give different files
+    /// the same ones.
     pub(super) digest: u64,
     pub(super) content_type: &'static str,
     pub(super) coding: Option<ContentCoding>,
@@ -154,8 +156,8 @@ pub(super) fn wanted(folder: &FileFolder, path: &str) -> Option<PathBuf> {
     Some(if path.ends_with('/') { named.join(&**folder.index.as_ref()?) } else { named })
 }
 
-/// Returns the file path for a request path, relative to the route's directory. `None` for hidden names, and for escapes that would make
-/// other segments than the route has matched.
+/// Returns the file path for a request path, relative to the route's directory. `None` if a segment is a dotfile other than `.well-known`,
+/// or decodes to contain a slash, backslash or NUL, and so is not the segment that the route has matched.
 fn file_name(path: &str) -> Option<String> {
     let names = path.split('/').filter(|segment| !segment.is_empty()).map(|segment| {
         let name = percent::decode_strictly(segment)?;

@@ -20,8 +20,8 @@ pub(super) enum AttemptFailure {
     /// The endpoint speaks HTTP/2 only, and upgrades are forwarded over HTTP/1.1.
     UpgradeOverH2,
     FirstByte,
-    /// The time for the whole request is over. `endpoint` says whether the endpoint was waited for; otherwise it was the caller, or a free
-    /// connection.
+    /// The request's total deadline has passed. `endpoint` is true if shoal was waiting for the endpoint, and false if it was waiting for
+    /// the caller or for a free connection.
     Deadline {
         endpoint: bool,
     },
@@ -47,8 +47,8 @@ impl AttemptFailure {
         }
     }
 
-    /// Whether the endpoint closed a reused connection, rather than giving a late or bad response. On a shared connection this is certain only
-    /// if the request was not processed.
+    /// Whether the attempt failed because the endpoint closed a reused connection, rather than giving a late or bad response. On a shared
+    /// (HTTP/2) connection this is certain only if the request was not processed.
     pub(super) fn is_closed_connection(&self, is_shared: bool) -> bool {
         match self {
             Self::Exchange(ExchangeError::Unsent(_) | ExchangeError::Unprocessed) => true,

@@ -29,15 +29,15 @@ use std::{
 };
 use tokio::time::Sleep;
 
-/// A gRPC call that has neither a message nor a status this long after its head counts as a working stream. Otherwise a quiet stream would
-/// keep its head from the caller, and hold a slot among the requests that test an endpoint.
+/// A gRPC call that has neither a message nor a status this long after its response head counts as a working stream. Otherwise the head of
+/// a quiet stream would never reach the caller, and the call would keep one of the few slots for trial requests to a recovering endpoint.
 const QUIET_STREAM_AFTER: Duration = Duration::from_millis(500);
 
 type NextFrame = Option<Result<Frame<Bytes>, ResponseError>>;
 
 pub(crate) struct CallBody {
     source: UpstreamBody,
-    /// The frame that was read before the caller got the head.
+    /// The first frame of the body, if it was read ahead while the response head was held back from the caller.
     first: Option<NextFrame>,
     stage: CallStage,
     in_flight: Option<InFlightRequest>,
@@ -51,8 +51,8 @@ pub(crate) struct CallBody {
 }
 
 enum CallStage {
-    /// Only the response head of the gRPC call has come. The timer after which a silent stream counts as working is made when the body
-    /// first has to be waited for.
+    /// Only the response head of the gRPC call has come. Holds the timer after which a silent stream counts as working, which is created
+    /// when the body is first found not to be ready.
     Head(Option<Pin<Box<Sleep>>>),
     Running,
     Ended,
@@ -128,7 +128,8 @@ impl CallBody {
         Poll::Ready(frame)
     }
 
-    /// Counts an error that has ended the response and was found outside this body.
+    /// Records, for the endpoint's health, an error that has ended the gRPC response and that the code reading this body has detected, such
+    /// as an idle timeout.
     pub(crate) fn broken_off(&mut self, error: &ResponseError) {
         let is_caller_waited_for = self.upload.as_ref().is_some_and(|upload| upload.is_waiting_for_caller());
         match error {

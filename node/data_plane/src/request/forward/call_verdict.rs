@@ -24,7 +24,7 @@ pub(super) enum CallEvent {
     StatusInTrailers(GrpcStatus),
     /// A gRPC response message has come, or the endpoint keeps the call open without one.
     Running,
-    /// The stream was reset, or has ended without a status.
+    /// The call's stream was reset, or has ended without a gRPC status.
     Broken,
     /// Neither side has sent anything for `deadlines.idle`.
     Idle,
@@ -44,9 +44,9 @@ impl CallDeadline {
     }
 }
 
-/// Decides whether an event of a gRPC call counts for or against the endpoint. Servers answer a deadline in many ways: with
-/// `DEADLINE_EXCEEDED`, with the error of what they were doing, or with a reset. So the time decides first. `deadlines.total` counts
-/// against an endpoint only before the head, as for any request.
+/// Decides whether an event of a gRPC call counts for or against the endpoint's health. The deadline is checked before an error status,
+/// because servers react to it in many ways: with `DEADLINE_EXCEEDED`, with another error, or with a reset. `deadlines.total` counts
+/// against an endpoint only before the response head, as for any request.
 pub(super) fn judge(event: CallEvent, deadline: Option<CallDeadline>, now: Instant) -> CallVerdict {
     use CallEvent::{Broken, Idle, Running, StatusInHead, StatusInTrailers};
     match (event, deadline.filter(|deadline| deadline.is_reached(now))) {

@@ -17,8 +17,8 @@ use std::{
 };
 use tokio::time::Sleep;
 
-/// How much longer than its own deadline a call over HTTP/1 is waited for. Such a caller has sent JSON or gRPC-Web, and learns more from the
-/// endpoint's `DEADLINE_EXCEEDED` than from a 504.
+/// How long shoal keeps waiting after the deadline of a gRPC call whose caller uses HTTP/1. Such a caller has sent JSON or gRPC-Web, and
+/// learns more from the endpoint's `DEADLINE_EXCEEDED` than from a 504.
 const TRANSLATED_GRACE: Duration = Duration::from_millis(250);
 
 /// The deadlines of one request, which all its attempts share.
@@ -34,7 +34,7 @@ pub(super) struct AttemptDeadlines<'a> {
     pub(super) world: &'a Arc<dyn World>,
 }
 
-/// Fires when a response is late.
+/// The timer for the deadline of an endpoint's response head: that of the caller's connection, or one for this request alone.
 enum ResponseTimer<'a> {
     Connection(&'a ConnectionTimer),
     /// A response timeout timer for this request alone, rather than that of its connection. The sleep is made when the timer is first
@@ -78,7 +78,8 @@ impl<'a> AttemptDeadlines<'a> {
         Self { deadlines, total, call_deadline: None, connection_timer, world }
     }
 
-    /// Applies the `grpc-timeout` of a call. Where the service `translates`, it may be `deadlines.total`, written by shoal itself.
+    /// Applies the `grpc-timeout` of a call to the request's deadlines. If the service `translates` requests to gRPC, shoal itself may have
+    /// written that header from `deadlines.total`.
     pub(super) fn set_grpc_timeout(&mut self, timeout: Duration, request_started: Instant, translates: bool) {
         let asked = request_started + timeout;
         let is_shoals = translates && self.total == Some(asked);
@@ -134,8 +135,8 @@ impl<'a> AttemptDeadlines<'a> {
         self.total.map(|total| Box::pin(tokio::time::sleep(total.saturating_duration_since(self.world.now()))))
     }
 
-    /// Waits for the head of the response to a request that was sent at `since`: for `first_byte` at most, and never beyond the total.
-    /// The endpoint is not late while the body is still moving, or while the caller is waited for.
+    /// Waits for the response head to a request that was sent at `since`: for the `first_byte` timeout at most, and never beyond the total
+    /// deadline. The endpoint is not late while the request body is still being uploaded, or while shoal waits for the caller to send more.
     pub(super) async fn wait_for_head<B>(
         &self,
         mut poll_head: impl FnMut(&mut Context<'_>) -> Poll<Result<Response<B>, ExchangeError>>,

@@ -9,7 +9,8 @@ use std::time::Instant;
 pub(super) struct LoadSample<'a> {
     to: &'a Destination<'a>,
     world: &'a dyn World,
-    /// When the request began. `None` once its latency has been counted, or if that says nothing about the service.
+    /// When the request began, for the latency of a failure. `None` once it is answered, and for a request with a body, which may fail
+    /// because of a slow upload rather than the service.
     began: Option<Instant>,
 }
 

@@ -45,7 +45,8 @@ pub(crate) enum AttemptBody {
 }
 
 impl UpstreamRequest {
-    /// Ends the request once no further attempt can follow. The next response on this thread gets the memory of its headers.
+    /// Releases the request's body and headers once no further attempt can follow. The header map is recycled for the next response on this
+    /// thread.
     pub(super) fn finish(&mut self) {
         self.body = AttemptBody::Empty;
         header_map::recycle(std::mem::take(&mut self.headers));
@@ -91,7 +92,8 @@ impl UpstreamRequest {
         }
     }
 
-    /// Keeps what is sent of the body, for a connection on which the endpoint may say that it has not processed a request.
+    /// Starts buffering the request body as it is sent, so that it can be sent again if an HTTP/2 endpoint reports that it has not
+    /// processed the request.
     pub(super) fn keep_body(&mut self) {
         if let AttemptBody::Once(upload) = &mut self.body {
             match upload.take() {

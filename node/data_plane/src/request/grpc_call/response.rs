@@ -21,7 +21,8 @@ use std::{future::poll_fn, pin::Pin};
 
 const STATUS: &str = "grpc-status";
 
-/// Whether the response may have to be translated from gRPC, or to end with a gRPC status of shoal's because the upload is still running.
+/// Whether the response needs gRPC handling: it has to be translated from gRPC, or the request body is still being uploaded, so that shoal
+/// may have to end the call with a status of its own.
 #[inline]
 pub(in crate::request) fn is_open(action: &PreparedAction<'_>, context: &RequestContext) -> bool {
     matches!(action, PreparedAction::Forward(forward) if forward.call.is_some() || context.has_unread_upload())
@@ -108,7 +109,7 @@ impl Answer {
         frame.map_err(|error| self.upload.rejection().unwrap_or_else(|| error.into()))
     }
 
-    /// Reads to the end, and returns the status and the trailing metadata.
+    /// Reads the whole gRPC response into `message`, and returns its status and trailing metadata.
     async fn collect(&mut self, message: &mut SingleMessage) -> Result<(GrpcStatus, HeaderMap), Rejection> {
         if let Some(status) = self.early_status.take() {
             return Ok((status, HeaderMap::new()));
@@ -121,7 +122,8 @@ impl Answer {
         }
     }
 
-    /// Waits for the first message of a stream, or for the status with which it ends before that.
+    /// Waits for the first message of a streamed gRPC response and returns its translation, or returns the status if the call ends before
+    /// any message.
     async fn first_part(&mut self, answers: &mut AnswerStream) -> Result<(Bytes, Option<GrpcStatus>), Rejection> {
         loop {
             match self.next_frame().await?.ok_or(BadAnswer::NoStatus)?.into_data() {
@@ -140,7 +142,7 @@ impl Answer {
         }
     }
 
-    /// Adds trailing metadata to the head, with a prefix before each name.
+    /// Adds the metadata from the gRPC trailers to the response headers, with `prefix` before each name.
     fn add_metadata(&mut self, metadata: &HeaderMap, prefix: &str) {
         for (name, value) in metadata.iter().filter(|(name, _)| is_metadata(name)) {
             if let Ok(name) = HeaderName::try_from(format!("{prefix}{name}")) {

@@ -41,7 +41,7 @@ impl CallUpload {
 pub(crate) struct TranslatedBody {
     answers: Answers,
     upload: CallUpload,
-    /// The gRPC messages that were translated for the caller before the response head was complete.
+    /// The translated gRPC messages that were read before the caller got the response head. They are the first bytes of the body.
     first: Bytes,
     /// The error that ends the body, once the caller has been told of it.
     failed: Option<ResponseError>,
@@ -90,8 +90,8 @@ impl TranslatedBody {
         }))
     }
 
-    /// Returns the pending output that is sent before the endpoint is read again: one frame of compressed messages may become much more
-    /// than fits into memory.
+    /// Returns translated output that has to be sent before more is read from the endpoint. It is produced piece by piece, because one
+    /// frame of compressed messages may expand to more than fits into memory.
     pub(crate) fn take_first(&mut self) -> Option<Frame<Bytes>> {
         if self.is_caller_told || self.is_finished {
             return None;

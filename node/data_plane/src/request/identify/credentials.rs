@@ -132,7 +132,8 @@ impl<'a> ShownRequest<'a> {
         !is_linked && is_of_trusted_page(parts, checked, cors)
     }
 
-    /// Returns the header edit that passes on a token or key which a provider has accepted, if it would not reach the endpoint where it is.
+    /// Returns the edit that puts an accepted token or key into the provider's header for the endpoint. It is needed if the credential may
+    /// have come in a query parameter or cookie, or in a header that is removed because only an external service may set it.
     pub(super) fn moved_token(&self, provider: &LiveProvider, live: &LiveRoute) -> Option<HeaderEdit> {
         let AuthProvider { header, query, cookie, .. } = &*provider.provider;
         if !provider.provider.forwards_credential()
@@ -150,7 +151,7 @@ impl<'a> ShownRequest<'a> {
     }
 }
 
-/// Whether `Origin` is absent, the host's own, or named in `cors`.
+/// Whether the request comes from no untrusted web page: its `Origin` is absent, is the requested host itself, or is named in `cors`.
 pub(in crate::request) fn is_of_trusted_page(parts: &Parts, checked: &CheckedRequest<'_>, cors: Option<&CorsPolicy>) -> bool {
     let host = public_host(checked);
     let names = |origin: &str| cors.is_some_and(|cors| !cors.origins.contains(&CorsOrigin::Any) && cors.allows(origin));
@@ -202,7 +203,8 @@ fn is_own_origin(origin: &str, scheme: Scheme, host: &str) -> bool {
     plain(authority) == plain(host)
 }
 
-/// Replaces the caller's headers that only an external service may set, and makes the changes that the providers ask for.
+/// Removes the caller's headers that only an external authorisation service may set, and applies the header edits of the authentication
+/// providers.
 pub(super) fn apply_edits(parts: &mut Parts, checked: &CheckedRequest<'_>, live: &LiveRoute, edits: Vec<HeaderEdit>) {
     head_checks::remove_service_headers(&mut parts.headers, &checked.head, &live.places.service_headers);
     if !edits.is_empty() {

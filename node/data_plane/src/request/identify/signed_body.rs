@@ -34,7 +34,8 @@ pub(super) fn read_head(
     Ok(head)
 }
 
-/// Gives a verified `svix-id` its standard name, too. A request that is sent again under the other names then has the same `webhook-id`.
+/// Copies the `svix-id` header of a verified webhook to its standard name, `webhook-id`. The webhook then has the same id whether it is
+/// sent with Svix's header names or with the standard ones.
 pub(super) fn standard_id(provider: &AuthProvider, parts: &Parts) -> Option<HeaderEdit> {
     provider.headers().find(|name| **name == SVIX_SIGNATURE)?;
     Some(HeaderEdit::AddIfAbsent(HeaderName::from_static("webhook-id"), parts.headers.get("svix-id")?.clone()))

@@ -66,7 +66,7 @@ impl LimitResult<'_> {
         }
     }
 
-    /// Returns the rate limit headers for the response; `None` where no limit decided.
+    /// Returns the rate limit headers for the response, or `None` if no limit has given a verdict on the request.
     pub(super) fn fields(&self) -> Option<RateLimitFields> {
         let decision = self.decision.as_ref()?;
         let families = &self.live.route.limit_headers;

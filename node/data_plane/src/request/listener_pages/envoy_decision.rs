@@ -26,7 +26,7 @@ const UNITS: [(EnvoyUnit, Unit); 7] = [
 pub(super) const HITS_MAX: u64 = 1_000_000_000;
 
 pub(super) struct EnvoyDecision<'a> {
-    /// The match for each descriptor of the call; `None` where no limit applies.
+    /// The matching limit for each descriptor of Envoy's rate limit request; `None` where no limit applies.
     descriptors: Vec<Option<MatchedDescriptor<'a>>>,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct MatchedDescriptor<'a> {
     pub(super) hits: u64,
     /// The limit's verdict. `None` for a limit that counts nothing.
     verdict: Option<LimitVerdict>,
-    /// Whether the descriptor is over its limit, also if that is in shadow mode.
+    /// Whether the descriptor of Envoy's rate limit request is over its limit, even if the limit is in shadow mode and refuses nothing.
     is_over: bool,
 }
 
@@ -163,7 +163,7 @@ impl<'a> MatchedDescriptor<'a> {
         Some(seconds_rounded_up(if verdict.granted() { verdict.next_token_in() } else { verdict.retry_after()? }).max(1))
     }
 
-    /// Returns the descriptor's status for Envoy. `None` if callers are told nothing of the limit.
+    /// Returns the descriptor's status for the response to Envoy. `None` if the limit is in shadow mode or always allows.
     fn status(&self) -> Option<DescriptorStatus> {
         let EnvoyLimit { live, envoy, rate, .. } = self.limit;
         if live.policy.is_shadow() || envoy.verdict == Some(FixedVerdict::Allow) {

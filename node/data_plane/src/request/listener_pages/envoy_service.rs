@@ -90,7 +90,8 @@ fn record(environment: &RequestEnvironment, decision: &EnvoyDecision<'_>, starte
     }
 }
 
-/// Returns the client name under which usage counts a descriptor. `None` for a limit with one bucket.
+/// Returns the client name under which usage statistics count a descriptor of Envoy's rate limit request. `None` if the limit has no key,
+/// and so one bucket for all.
 fn client(matched: &MatchedDescriptor<'_>) -> Option<String> {
     let name = matched.displayed_key().join(" ");
     match name.len() {

@@ -32,7 +32,7 @@ const REMOVED_MAX: usize = 16;
 #[derive(Clone, Default)]
 pub(crate) struct LoginCookies(Vec<(Vec<u8>, Vec<u8>)>);
 
-/// The cookies of one provider on one host.
+/// Reads and sets the browser login cookies of one authentication provider on one host.
 pub(super) struct CookieJar<'a> {
     pub(super) login: &'a LiveLogin,
     pub(super) site: &'a Site,
@@ -76,8 +76,8 @@ impl CookieJar<'_> {
         sent.filter_map(|(_, value)| Browser::parse(value)).collect()
     }
 
-    /// Reads the login session from the cookies, whatever its age, and returns whether its encryption is current. Fails if a logout has
-    /// ended it.
+    /// Reads the login session from the cookies, whatever its age. Also returns false if the cookie has to be encrypted again. Fails if a
+    /// logout has ended the session.
     pub(super) fn session(&self) -> Result<(Session, bool), SessionFault> {
         let opened = self.open()?;
         if opened.0.is_revoked(self.login.name(), &self.login.keys.issued) { Err(SessionFault::SignedOut) } else { Ok(opened) }
@@ -102,7 +102,8 @@ impl CookieJar<'_> {
         self.set(&format!("{START}{}", browser.label()), &browser.to_string(), PENDING_MAX, &mut context.service_edits);
     }
 
-    /// Updates the latest cookie that counts the browser's pending logins, and removes such cookies of other tabs.
+    /// Applies `change` to the latest of the cookies that identify the browser during logins, and removes the other such cookies, which
+    /// other tabs have created.
     pub(super) fn keep_one_browser(&self, change: impl FnOnce(&Browser) -> Browser, context: &mut RequestContext) {
         let browsers = self.browsers();
         let Some(kept) = Browser::latest(&browsers) else { return };

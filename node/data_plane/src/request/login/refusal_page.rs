@@ -23,7 +23,7 @@ enum Case {
     Banned,
 }
 
-/// The address that begins a login and returns to a page, as HTML.
+/// Returns the URL that begins a login and then returns to the page `to`, escaped for use in HTML.
 pub(super) fn start_link(provider: &str, policy: &LoginPolicy, to: &str) -> String {
     format!("{}/start?provider={}&amp;to={}", policy.path, percent::encode(provider), percent::encode(to))
 }

@@ -26,7 +26,8 @@ use std::{
 const SHORT_WAIT: Duration = Duration::from_secs(2);
 const LONG_WAIT: Duration = Duration::from_secs(20);
 
-/// The most refreshes of a session for one request. The cached result of a refresh may itself be due by now.
+/// The most times that a login session is refreshed for one request. More than one may be needed, because a refresh can return a cached
+/// result that is itself due for a refresh.
 const ROUNDS_MAX: usize = 4;
 
 /// The least time between two logout checks of an open stream. Each revocation wakes all of them.
@@ -179,7 +180,7 @@ pub(in crate::request) async fn renew(
     }
 }
 
-/// Ends a session whose cookie cannot be set.
+/// Ends a login session whose cookie cannot be set: removes its cookies, and notes `why` for operators.
 fn give_up(why: String, jar: &CookieJar<'_>, context: &mut RequestContext) -> Option<SessionFault> {
     context.note_login(why);
     jar.remove_session(&mut context.service_edits);

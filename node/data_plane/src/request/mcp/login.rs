@@ -41,8 +41,9 @@ pub(in crate::request) fn metadata(
     Some(metadata)
 }
 
-/// Adds the URL of the OAuth resource metadata and the scopes to the challenge that a refused MCP client gets. `routes` are the route and
-/// its tool: a client asks for a token with exactly the scopes that are named, so those of both are named.
+/// Adds the URL of the OAuth resource metadata and the required scopes to the `WWW-Authenticate` challenge for a refused MCP client.
+/// `routes` are the route and its variant for the called tool. The scopes of both are named, because a client asks for a token with exactly
+/// the named scopes.
 #[cold]
 pub(in crate::request) fn with_challenge(mut why: Rejection, routes: [&LiveRoute; 2], checked: &CheckedRequest<'_>) -> Rejection {
     let route = &routes[0].route;

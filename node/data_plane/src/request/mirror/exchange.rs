@@ -34,7 +34,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The header that tells a service that no caller gets its response.
+/// The header that marks a mirrored copy of a request, and so tells the service that no caller gets its response.
 const X_SHOAL_COPY: HeaderName = HeaderName::from_static("x-shoal-copy");
 
 /// The longest time that mirroring waits for a request body or a response.
@@ -64,7 +64,7 @@ pub(super) struct CopiedRequest {
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
     pub(super) request_id: RequestId,
-    /// A hash of the caller and the request path.
+    /// A hash of the caller and the request path, which tells different mirrored requests apart.
     pub(super) caller_and_path: u64,
     pub(super) client: Option<Arc<str>>,
 }

@@ -252,8 +252,8 @@ impl ProcessedHeaders {
         self.0.iter().map(|(name, _)| name)
     }
 
-    /// Replaces these headers by the processors' values. To be called when credentials and the headers of the connection have been removed,
-    /// so that a caller cannot have these removed.
+    /// Writes the headers that external processors have changed into `headers`, replacing their values. To be called after credentials and
+    /// hop-by-hop headers have been removed, so that a caller cannot get a processor's header removed with them.
     pub(in crate::request) fn insert_into(&self, headers: &mut HeaderMap) {
         for (name, values) in &self.0 {
             headers.remove(name);

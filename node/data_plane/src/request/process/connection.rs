@@ -15,7 +15,7 @@ use http::{HeaderMap, Method, Response, uri::PathAndQuery};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
-/// A request to a processor's service. It counts as in flight at the endpoint until it is dropped.
+/// A request to an external processor's service. It counts as in flight at the endpoint until it is dropped.
 pub(super) struct Connection {
     pub(super) processor: Arc<LiveProcessor>,
     pub(super) world: Arc<dyn World>,

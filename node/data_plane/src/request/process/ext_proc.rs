@@ -35,13 +35,14 @@ use tokio::sync::mpsc;
 
 pub(in crate::request) struct Stream {
     connection: Connection,
-    /// The messages for the processor. The channel holds at most two pieces, because each message waits for its answer.
+    /// Sends encoded messages to the external processor. The channel is unbounded, but holds at most two buffers, because each message
+    /// waits for its answer.
     to_processor: mpsc::UnboundedSender<Bytes>,
     incoming: Incoming,
     /// The parts of the request and response that the external processor is sent: the configured ones, until it asks for others.
     modes: Modes,
     memory: MemoryBudget,
-    /// A remark from processing the request, for the access log.
+    /// A note for the access log from the processor's handling of the request, kept until it has seen the response.
     remark: Option<String>,
 }
 
@@ -281,7 +282,8 @@ impl Stream {
         }
     }
 
-    /// Closes the stream, and lets a working processor end its side, too. It would log a reset as an error.
+    /// Closes the gRPC stream and, unless the external processor has failed, waits in the background for it to end its side. The processor
+    /// would log a stream reset as an error.
     fn close(self, ended: &Result<(), Stop>) {
         let Self { mut connection, to_processor, incoming: Incoming::Open(mut body, _), .. } = self else { return };
         if !matches!(ended, Err(Stop::Failed(_))) {

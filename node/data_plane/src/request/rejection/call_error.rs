@@ -15,7 +15,7 @@ use proto::rpc_status::CallRejection;
 const MESSAGE_MAX: usize = 2 << 10;
 
 impl Rejection {
-    /// The status of a call that ends for this reason, with the code and the request's id among its details.
+    /// Returns the gRPC status for this rejection, with shoal's error code and the request id among its details.
     pub(crate) fn call_status(&self, request_id: &RequestId) -> GrpcStatus {
         self.status_with(&self.detail(), request_id)
     }
@@ -49,7 +49,8 @@ impl Rejection {
         }
     }
 
-    /// Appends the keys of the exceeded limit to a gRPC message, because most callers show only the message of a status.
+    /// Appends the configuration keys of the exceeded size limit, such as `max_body`, to a gRPC status message, because most callers show
+    /// only that message.
     fn with_bound(&self, message: &str) -> String {
         match self.bound().filter(|keys| !message.contains(keys)) {
             Some(keys) => format!("{message} ({keys})"),
@@ -57,7 +58,7 @@ impl Rejection {
         }
     }
 
-    /// The headers that a processor has given its own response, as the metadata of a call.
+    /// Returns the headers of an external processor's `ImmediateResponse` as gRPC metadata. Empty for other rejections.
     fn metadata(&self) -> HeaderMap {
         let Self::Processor(response) = self else { return HeaderMap::new() };
         let mut headers = ImmediateStatus::of(response).map(|_| response.headers().clone()).unwrap_or_default();

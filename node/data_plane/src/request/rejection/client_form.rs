@@ -12,7 +12,8 @@ pub(super) struct ClientForm {
     is_mcp: bool,
 }
 
-/// Returns the error members that model or MCP clients read. `None` for a route that has no such clients.
+/// Returns the extra JSON fields that LLM or MCP clients need in an error response to show its text. `None` for a route that has no such
+/// clients.
 pub(super) fn of(live: &LiveRoute, title: &str, detail: &str, code: &str) -> Option<ClientForm> {
     let route = &live.route;
     let counts_tokens =

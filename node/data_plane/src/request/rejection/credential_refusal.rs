@@ -36,8 +36,8 @@ impl CredentialRefusal {
         }
     }
 
-    /// Tells operators what is wrong with the credential, with the values that do not fit. `None` where there is nothing to add to the
-    /// result.
+    /// Tells operators what is wrong with the credential, including the offending values. `None` for API keys and passwords, where the kind
+    /// of refusal says all.
     pub fn operator_text(&self) -> Option<String> {
         match self {
             Self::Token(why) => Some(why.to_string()),

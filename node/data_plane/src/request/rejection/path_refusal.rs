@@ -9,9 +9,10 @@ pub enum PathRefusal {
     EncodedSlash,
     Semicolon,
     DoubleEscape,
-    /// The path cannot be normalised. Even a `transparent` route needs that if an external service checks the request by its path.
+    /// The path cannot be normalised. Even a `transparent` route refuses such a path if an external service checks the request by its path.
     Judged(TargetError),
-    /// An endpoint of a transparent route may read the path in a way that other rules apply to. The string explains that to the operator.
+    /// The path is ambiguous: an endpoint of a `transparent` route may interpret it as one to which another route or other rules apply. The
+    /// string explains that to the operator.
     OtherReading(Box<str>),
     /// In one of the ways that an endpoint may interpret the path, a `..` escapes the prefix set by the route's rewrite or the service's
     /// base path.

@@ -25,7 +25,7 @@ pub(super) struct OAuthError {
     pub(super) kind: OAuthErrorKind,
     description: Cow<'static, str>,
     retry_after: Option<Duration>,
-    /// Whether the client used `Authorization`, and so is told the scheme.
+    /// Whether the response gets a `WWW-Authenticate: Basic` challenge, because the client has tried to authenticate with `Authorization`.
     has_challenge: bool,
 }
 

@@ -3,7 +3,7 @@
 use super::line::{count, field, millis};
 use std::time::Duration;
 
-/// One attempt at an endpoint.
+/// The access log's record of one attempt to send a request to an endpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AttemptRecord {
     /// Name of the endpoint, as `shoal upstreams` shows it.
@@ -25,7 +25,7 @@ pub enum AttemptOutcome {
     Unreachable,
     ConnectTimeout,
     Tls,
-    /// The name of the endpoint has no address.
+    /// The endpoint's host name could not be resolved to an address.
     Name,
     /// The endpoint's maximum number of connections was in use.
     Busy,

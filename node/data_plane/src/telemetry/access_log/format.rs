@@ -17,7 +17,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// Characters that, like the space, separate columns if the template has them outside quotation marks.
+/// Characters that, like the space, count as column separators of a log line if its template has them outside quotation marks.
 const SEPARATORS: &[u8] = b",;|]'";
 
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(crate) struct LineFormat {
     query: QueryRedaction,
     node: Arc<str>,
     region: Arc<str>,
-    /// The bytes that are escaped in values outside quotation marks.
+    /// The column separators of the log format. They are escaped in values that stand outside quotation marks.
     separators: Vec<u8>,
 }
 
@@ -125,7 +125,8 @@ impl LineFormat {
         }
     }
 
-    /// Renders the value of a JSON field. A placeholder that stands alone keeps its type, and is left out if it has no value.
+    /// Renders the value of one field of a configured JSON log format. A value that is a single placeholder keeps its type, and is `None`
+    /// if the placeholder has no value.
     fn member<'a>(&'a self, parts: &'a [LogPart], policy: &'a AccessLogPolicy, logged: Logged<'a>) -> Option<FieldValue<'a>> {
         if let [only] = parts {
             return self.value(only, policy, logged);

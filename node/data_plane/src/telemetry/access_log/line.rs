@@ -60,7 +60,7 @@ pub struct AccessLogLine<'a> {
     /// The address of the last attempt.
     pub upstream: Option<&'a str>,
     pub retries: u32,
-    /// All attempts if there was more than one or one failed, else none.
+    /// All attempts to send the request to an endpoint, if there was more than one or one failed. Empty otherwise.
     pub attempts: &'a [AttemptRecord],
     /// What the cache did, and why it did not store the response.
     pub cache: Option<(&'static str, Option<&'static str>)>,
@@ -71,7 +71,7 @@ pub struct AccessLogLine<'a> {
     pub cost: Option<(u64, &'a str)>,
     /// The name of the limit that refused the request.
     pub limit: Option<&'a str>,
-    /// Name of the client, and id of its API key.
+    /// The name of the client. `key` is the id of its API key.
     pub client: Option<&'a str>,
     pub key: Option<&'a str>,
     pub peer_ip: IpAddr,
@@ -86,7 +86,7 @@ pub struct AccessLogLine<'a> {
     pub sni: Option<&'a str>,
     /// The headers of the request.
     pub headers: &'a HeaderMap,
-    /// The caller, for its claims, attributes and certificate.
+    /// The caller's identity, from which the log takes claims, attributes and certificate details.
     pub identity: Option<&'a Identity>,
     /// Set if the node itself has sent the request, from a queue.
     pub delivery: Option<&'a LoggedDelivery<'a>>,
@@ -138,7 +138,8 @@ pub struct AccessLogPolicy {
     pub(super) has_other_forms: bool,
     /// Whether lines go to a collector.
     pub(super) is_exported: bool,
-    /// The text and the attributes of exported log records, unless they are the default ones.
+    /// The format of the text of log records that are exported by OTLP, unless it is the default one. `exported_fields` is the same for
+    /// their attributes.
     pub(crate) exported_text: Option<LineFormat>,
     pub(crate) exported_fields: Option<LineFormat>,
     revision: Arc<str>,
@@ -228,7 +229,8 @@ impl AccessLogPolicy {
         chance >> 32 < share.0
     }
 
-    /// Copies the headers that the line may contain, because the request does not live until then. Returns none if nothing is logged.
+    /// Copies the request headers that the access log line may contain, because the request is gone when the line is written. The result is
+    /// empty if no requests are logged.
     #[inline]
     pub fn select_headers(&self, headers: &HeaderMap) -> HeaderMap {
         let mut kept = HeaderMap::new();
@@ -366,7 +368,7 @@ impl AccessLogPolicy {
         self.errors != SamplingRate(0)
     }
 
-    /// Appends the log line for requests that could not be parsed. It therefore has no data of the request.
+    /// Appends the log line for requests that could not be parsed. The line has no method, path or headers, because those are unknown.
     pub(super) fn encode_unreadable(&self, line: &UnreadableLine<'_>, out: &mut Vec<u8>) {
         out.extend_from_slice(b"{\"ts\":\"");
         timestamp(out, line.wall);

@@ -3,7 +3,7 @@
 use super::{CACHE_NOT_STORED, CACHE_PURGES, CACHE_REGION_QUESTIONS, CACHE_REQUESTS, Counter, MetricFamily, Metrics};
 use std::sync::{Arc, OnceLock};
 
-/// The most values that a label of the cache's metrics has.
+/// The most distinct values that one label of the cache's metrics can have.
 const WORDS_MAX: usize = 24;
 
 #[derive(Debug)]

@@ -18,8 +18,8 @@ pub(super) struct FamilySeries {
 struct SeriesGroups {
     own: SeriesMap,
     beyond: SeriesMap,
-    /// The values that the `_other` overflow series include in addition to `beyond`: the counts of configuration
-    /// objects that were removed or now have their own series. Those counts stay because a counter must not decrease.
+    /// The past counts that the `_other` overflow series include in addition to the series in `beyond`: those of configuration objects that
+    /// were removed or now have their own series. They are kept because a counter must not decrease.
     shared: SeriesMap,
 }
 
@@ -29,7 +29,7 @@ impl FamilySeries {
     }
 
     /// Returns the counter, gauge or histogram with these label values. `reserve` tries to reserve room for its series within `max_series`.
-    /// `Err` has a new one that got no room, and is merged under `_other`.
+    /// If a new series gets no room, it is returned as `Err`, and is exported as part of `_other`.
     pub(super) fn cell(&self, values: &[&str], reserve: impl FnOnce() -> bool, is_new: &mut bool) -> Result<MetricCell, MetricCell> {
         let values: Box<[Box<str>]> = values.iter().map(|value| Box::from(*value)).collect();
         let SeriesGroups { own, beyond, shared } = &mut *lock(&self.series);
@@ -151,8 +151,8 @@ fn with_first<'m>(map: &'m SeriesMap, first: &'m str) -> impl Iterator<Item = (&
     map.range::<Box<[Box<str>]>, _>(Box::from([Box::from(first)])..).take_while(move |(values, _)| *values[0] == *first)
 }
 
-/// Keeps the counts of a counter or histogram in its `_other` overflow series before it stops being merged into it, so that the series does
-/// not decrease.
+/// Adds the counts of a counter or histogram permanently to the `_other` overflow series into which it was merged, so that `_other` does
+/// not decrease when that merging ends.
 fn add_to_shared(shared: &mut SeriesMap, other: Box<[Box<str>]>, cell: &MetricCell) {
     match (shared.get(&other), cell) {
         (_, MetricCell::Gauge(_)) => {}

@@ -159,7 +159,8 @@ pub enum Unrouted {
     Monitoring,
 }
 
-/// Requests without a route. The metrics have them together; `shoal traffic` tells them apart and leaves out monitoring.
+/// The metrics of requests without a route. They are exported as one group, while `shoal traffic` shows unmatched requests and built-in
+/// paths separately, and leaves out health probes and scrapes.
 pub struct UnroutedMetrics {
     all: RouteMetrics,
     unmatched: RouteMetrics,
@@ -342,7 +343,7 @@ pub struct LimitMetrics {
 }
 
 impl LimitMetrics {
-    /// Creates the metrics of a limit. `basis` is the label value that says whose counts the limit uses.
+    /// Creates the metrics of a limit. `basis` is the label value that says where the limit is counted: `local_only`, `cluster` or `redis`.
     pub fn new(metrics: &Arc<Metrics>, limit: &str, basis: &str) -> Self {
         let decisions = |result| metrics.counter(&RATELIMIT_DECISIONS, &[limit, result, basis]);
         Self {
@@ -471,8 +472,8 @@ impl NodeMetrics {
     }
 }
 
-/// Counters by a key with few different values. A counter is found by a scan without a lock. When all slots are taken, further keys are
-/// looked up each time, which is slower and counts the same.
+/// A lock-free cache of up to `N` counters, for a key with few different values. Once it is full, the counters of further keys are looked
+/// up on each use, which is slower but gives the same counts.
 #[derive(Debug)]
 struct CounterSlots<K, const N: usize>([OnceLock<(K, Counter)>; N]);
 

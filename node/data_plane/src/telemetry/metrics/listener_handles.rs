@@ -29,7 +29,7 @@ pub enum ConnectionEnd {
     Flood,
     /// The caller disconnected during a request, or the network failed.
     Broken,
-    /// The node was short of memory, and the connection held some for its caller.
+    /// The node was short of memory, and closed the connection because it held memory while waiting for its caller.
     Memory,
 }
 
@@ -60,7 +60,7 @@ pub enum ConnectionRefusal {
     ListenerFull,
     /// The maximum number of connections from one address is open.
     AddressFull,
-    /// A required PROXY header was missing, or one was sent and is not allowed.
+    /// A required PROXY protocol header was missing, or one was sent and is not allowed.
     ProxyHeader,
     TlsHandshake,
     /// The handshake, the PROXY header or the first head did not arrive in time.

@@ -74,8 +74,8 @@ fn resident(status: &[u8]) -> Option<u64> {
     Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
 }
 
-/// Returns user and system time in nanoseconds. On all Linux architectures that Rust's standard library supports, the kernel counts
-/// hundredths of a second. The name of the program, in brackets, may contain spaces and brackets.
+/// Returns the sum of user and system CPU time in nanoseconds, from `/proc/self/stat`. On all Linux architectures that Rust's standard
+/// library supports, the kernel counts hundredths of a second. The name of the program, in parentheses, may contain spaces and parentheses.
 fn cpu(stat: &[u8]) -> Option<u64> {
     const TICK: u64 = 10_000_000;
     let name_end = stat.iter().rposition(|byte| *byte == b')')?;

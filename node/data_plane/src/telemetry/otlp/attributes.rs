@@ -4,7 +4,7 @@ use super::protobuf::{AttributeValue, attribute, attribute_with, message, value}
 use crate::telemetry::access_log::FIELD_MAX;
 use std::net::IpAddr;
 
-/// Appends attributes to a message.
+/// Appends OpenTelemetry attributes to the protobuf encoding of a span or log record.
 pub(super) struct Attributes<'a> {
     pub(super) out: &'a mut Vec<u8>,
     /// The number of the protobuf field that holds the attributes.

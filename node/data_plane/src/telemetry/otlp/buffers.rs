@@ -9,7 +9,7 @@ use std::sync::{
 /// The number of export buffers: enough that threads rarely use the same one at the same time.
 const BUFFERS: usize = 8;
 
-/// Size of one buffer, in bytes. Together they hold some seconds of a busy node.
+/// The size limit of each buffer of spans or log records, in bytes. Together the buffers hold what a busy node produces in some seconds.
 const BUFFER_MAX: usize = 512 << 10;
 
 /// The size limit of a batch of spans or log records, in bytes. An OTLP collector takes 4 MiB over gRPC.

@@ -2,7 +2,7 @@
 
 use prost::encoding::encode_varint;
 
-/// How a field is encoded.
+/// The protobuf wire type of a field.
 #[derive(Clone, Copy)]
 enum WireType {
     Varint = 0,
@@ -11,7 +11,7 @@ enum WireType {
     Fixed32 = 5,
 }
 
-/// The value of an attribute.
+/// The value of an OpenTelemetry attribute.
 #[derive(Clone, Copy)]
 pub(super) enum AttributeValue<'a> {
     Text(&'a str),

@@ -49,7 +49,7 @@ pub(crate) struct RequestSpan<'a> {
     pub(crate) method: &'a Method,
     pub(crate) version: Version,
     pub(crate) scheme: &'a str,
-    /// The host as the caller has it, with the port if one was given.
+    /// The host as the caller has named it, with the port if one was given.
     pub(crate) authority: Option<&'a str>,
     pub(crate) path: &'a str,
     /// The path of the route's `match`.
@@ -67,7 +67,7 @@ pub(crate) struct RequestSpan<'a> {
     pub(crate) own: &'a [(&'a str, Option<&'a str>)],
 }
 
-/// An attempt at an endpoint.
+/// The data for the trace span of one attempt to send a request to an endpoint.
 pub(crate) struct AttemptSpan<'a> {
     pub(crate) number: usize,
     pub(crate) time: SpanTime,

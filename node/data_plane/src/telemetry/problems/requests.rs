@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The interval by which failed, slow and refused requests are counted. A recent count covers one to two intervals.
+/// The length of the time buckets in which failed, slow and refused requests are counted. A recent count covers one to two buckets.
 const STEP: Duration = Duration::from_secs(15);
 
 /// How long the count of failed, slow or refused requests for a route, host or other subject is kept after the last such request.

@@ -9,19 +9,21 @@
 use cluster::stable_hash;
 use std::collections::BTreeMap;
 
-/// The node's sampling debt up to which routes get no debt of their own, so that all requests are sampled. Each sampled request adds to the
-/// debt, and time pays it off.
+/// The node samples all requests while its sampling debt is at most this; beyond it, the rates of individual routes are lowered. The debt
+/// is a counter that rises with each sampled request and falls every second.
 const NODE_BURST: u32 = 500;
 
-/// The node's sampling debt (sampled requests that time has not paid off yet) above which the sampling rate of all routes is lowered.
+/// The sampling rate of all routes is lowered once the node's sampling debt exceeds this. The debt is a counter that rises with each
+/// sampled request and falls every second.
 const NODE_DEBT_TOLERATED: u32 = 1_500;
 
-/// By how much the node's sampling debt, which each sampled request adds to, falls each second. `BUSY_ROUTES_RATE` is the same for all busy
-/// routes together.
+/// How much the node's sampling debt, a counter that rises with each sampled request, falls per second. `BUSY_ROUTES_RATE` is how much the
+/// debts of all busy routes fall together.
 const NODE_RATE: u32 = 5;
 const BUSY_ROUTES_RATE: u32 = 2;
 
-/// The growth of the node's sampling debt that halves the sampling rate of all routes. `ROUTE_STEP` is the same for one route.
+/// The sampling rate of all routes is halved each time the node's sampling debt, a counter that rises with each sampled request, grows by
+/// this much. `ROUTE_STEP` is the same for the debt and rate of one route.
 const NODE_STEP: u32 = 16;
 const ROUTE_STEP: u32 = 4;
 
@@ -40,7 +42,7 @@ impl SampleSlot {
         Self((1 + stable_hash(&[id.as_bytes()]) % (Self::COUNT as u64 - 1)) as u16)
     }
 
-    /// Returns the slot as an array index. Taking the remainder saves a bounds check.
+    /// Returns the route's sampling slot as an array index. The modulo lets the compiler omit the bounds check.
     #[inline(always)]
     pub(super) fn index(self) -> usize {
         usize::from(self.0) % Self::COUNT
@@ -51,13 +53,14 @@ impl SampleSlot {
 pub(super) struct SamplingRates {
     node_debt: u32,
     route_debts: BTreeMap<SampleSlot, u32>,
-    /// The route whose sampling debt (sampled requests that time has not paid off yet) was reduced last. Busy routes take turns.
+    /// The busy route whose sampling debt (a counter of sampled requests that lowers its sampling rate) was reduced last. The routes' debts
+    /// are reduced in turn.
     last_paid: SampleSlot,
 }
 
 impl SamplingRates {
-    /// Adds a sampled request to the debts of the node and the route, which lower their sampling rates. Returns its route's level: at level
-    /// `n`, one in 2ⁿ requests is sampled.
+    /// Adds the `cost` of a sampled request to the sampling debts of the node and the route: counters that lower the sampling rates as they
+    /// grow. Returns the route's new level: at level `n`, one in 2ⁿ requests is sampled.
     pub(super) fn charge(&mut self, slot: SampleSlot, cost: u32) -> u32 {
         // A route that is drawn in spite of the node's level is probably busy. Its own level takes over, so that the node's can fall.
         let least = self.node_level() * ROUTE_STEP;
@@ -75,8 +78,8 @@ impl SamplingRates {
         self.node_debt.saturating_sub(NODE_DEBT_TOLERATED) / NODE_STEP
     }
 
-    /// Reduces the sampling debts, which each sampled request adds to, for one second that has passed. `set_level` receives each route
-    /// whose sampling level may have changed.
+    /// Reduces the sampling debts (counters of sampled requests that lower the sampling rates) for one second that has passed. `set_level`
+    /// receives each route whose level may have changed: at level `n`, one in 2ⁿ requests is sampled.
     pub(super) fn pass_second(&mut self, mut set_level: impl FnMut(SampleSlot, u32)) {
         self.node_debt = self.node_debt.saturating_sub(NODE_RATE);
         if self.node_debt == 0 {

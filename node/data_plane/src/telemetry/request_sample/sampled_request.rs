@@ -91,7 +91,7 @@ impl SampledRequest {
         size_of::<Self>() + OVERHEAD + self.method.as_str().len() + self.target.len() + self.headers.0.capacity() + lists
     }
 
-    /// The caller, as the first provider that knows it has found it.
+    /// Returns the caller's identity from the first authentication provider that has recognised its credential.
     pub fn identity(&self) -> Option<&Arc<Identity>> {
         self.answers.iter().find_map(|(_, answer)| match answer {
             ProviderAnswer::Accepted(identity) | ProviderAnswer::Forbidden(identity, _) => Some(identity),

@@ -12,7 +12,8 @@ static X_B3_PARENTSPANID: HeaderName = HeaderName::from_static("x-b3-parentspani
 static X_B3_SAMPLED: HeaderName = HeaderName::from_static("x-b3-sampled");
 static X_B3_FLAGS: HeaderName = HeaderName::from_static("x-b3-flags");
 
-/// The bits of a `traceparent` that are known: whether the caller records the trace, and whether its id is random.
+/// The `traceparent` flag that says that the caller records the trace. `RANDOM_ID`, the only other known flag, says that the trace id is
+/// random.
 const SAMPLED: u8 = 1;
 const RANDOM_ID: u8 = 2;
 

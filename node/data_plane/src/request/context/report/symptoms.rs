@@ -72,8 +72,8 @@ pub(super) fn count(report: &RequestReport, ended: &EndedRequest<'_>, outcome: &
     }
 }
 
-/// Whether a failure is intended or caused by the caller. Any caller can get a 501 or a 505, or stop reading, and a fixed response is meant
-/// as written.
+/// Whether a server error is intended or caused by the caller. Any caller can provoke a 501 or a 505, or stop reading, and a route's fixed
+/// response has the status that the operator chose.
 fn is_meant_or_of_caller(report: &RequestReport, status: u16) -> bool {
     let is_fixed = || {
         report.route_config().is_some_and(|route| matches!(route.action, config::RouteAction::Respond(_))) && report.error_code.is_none()

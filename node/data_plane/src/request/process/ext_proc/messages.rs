@@ -52,7 +52,7 @@ pub(super) struct Change {
 /// A response extension with the gRPC status and the `details` of an external processor's `ImmediateResponse`.
 #[derive(Clone)]
 pub(in crate::request) struct ImmediateStatus {
-    /// The gRPC status for gRPC and Connect callers, which get the body as the message.
+    /// The gRPC status code for gRPC and Connect callers. They get the body of the processor's response as the status message.
     pub(in crate::request) grpc: u32,
     /// The processor's `details`, for the access log.
     pub(in crate::request) details: Option<String>,
@@ -74,8 +74,8 @@ impl Modes {
         }
     }
 
-    /// Applies a processor's mode override. `self` is what is configured, which `DEFAULT` keeps. A body that is wanted in pieces is sent as
-    /// one.
+    /// Applies an external processor's `mode_override` to the configured modes in `self`. `DEFAULT` keeps the configured mode. A body that
+    /// the processor wants streamed is sent in one message.
     pub(super) fn overridden_by(self, mode: &ProcessingMode) -> Result<Self, String> {
         let body = |number: i32| match BodySendMode::try_from(number) {
             Ok(BodySendMode::None) => Ok(false),

@@ -197,8 +197,8 @@ pub(crate) trait AdminBackend: Send + Sync {
     /// Returns the web console with its sessions.
     fn console(&self) -> &Console;
 
-    /// Makes the node leave. With `wait`, it first stays up until load balancers have noticed. Returns its name and the latest time by which
-    /// the process has ended.
+    /// Makes the node shut down. With `wait`, it first stays up until load balancers have noticed. Returns the node's name and the longest
+    /// time that its drain will take.
     fn leave(&self, wait: bool) -> (String, Duration);
 }
 
@@ -206,7 +206,7 @@ pub(crate) trait AdminBackend: Send + Sync {
 pub struct NodeHealth {
     /// The node has finished its start.
     pub started: bool,
-    /// The process works; if not, it should be restarted.
+    /// The result of the liveness check: true if the process works, false if it should be restarted.
     pub live: bool,
     /// The node should get requests from load balancers.
     pub ready: bool,

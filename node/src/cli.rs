@@ -215,7 +215,7 @@ pub enum Exit {
     Usage = 2,
     /// A configuration has errors.
     Errors = 3,
-    /// A token was missing or wrong.
+    /// The node has refused the command because the admin token was missing or wrong.
     Refused = 5,
     /// Something did not happen within the timeout.
     TimedOut = 7,

@@ -70,7 +70,8 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Returns the state that the next snapshot takes over from `previous` and the node.
+    /// Returns what a new configuration snapshot can reuse: the `previous` snapshot, and the node's connection pools, limiter, metrics and
+    /// API keys.
     pub(crate) fn shared_state<'a>(&'a self, previous: &'a Snapshot) -> SharedState<'a> {
         SharedState {
             previous: Some(previous),

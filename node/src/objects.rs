@@ -131,7 +131,8 @@ impl Objects {
         })
     }
 
-    /// Waits a while for the first lists of Kubernetes objects. Without them, it takes the objects that the node had before its start.
+    /// Waits up to `FIRST_LISTS` for the API server's initial lists of Kubernetes objects. If they do not all arrive, it uses the copy of
+    /// the objects that the node saved before its start.
     pub(crate) async fn load_first(self: &Arc<Self>) {
         let lists = async {
             while !self.inbox.are_all_listed() && !self.inbox.has_failing_watch() {
@@ -203,8 +204,8 @@ impl Objects {
         state.translator.translate(&state.store, (base, self.is_configured(base)), &self.host, self.world.now())
     }
 
-    /// Whether the configuration that Kubernetes objects are added to has arrived. Its first documents may have defaults that protect
-    /// Ingresses.
+    /// Whether the node has its base configuration, to which Kubernetes objects are added. That matters because the cluster's first
+    /// configuration documents may have defaults that protect Ingresses.
     fn is_configured(&self, base: &GatewayConfig) -> bool {
         !self.status.awaits_configuration() || !base.carried.documents().is_empty()
     }
@@ -282,7 +283,8 @@ impl Objects {
         [next_write, self.copy.save_if_due(&state.store), self.fetcher.next_attempt()].into_iter().flatten().min()
     }
 
-    /// Sends the planned writes to the API server and saves the copy of the objects, for as long as the node runs.
+    /// Sends the planned writes, such as status updates, to the Kubernetes API server, and saves the copy of the Kubernetes objects to
+    /// disk, for as long as the node runs.
     pub(crate) async fn write(&self) {
         tokio::join!(self.writer.run(&*self.world), self.copy.run());
     }

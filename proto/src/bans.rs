@@ -50,7 +50,7 @@ pub struct SentBan {
     pub version: BanVersion,
     /// The remaining time of the ban, in milliseconds. Zero if the ban has ended or was lifted.
     pub left_ms: u64,
-    /// How much longer nodes have to remember the ban, in milliseconds.
+    /// How much longer nodes have to remember this version of the ban, even after it has ended or was lifted, in milliseconds.
     pub kept_ms: u64,
     pub reason: Option<Arc<str>>,
 }

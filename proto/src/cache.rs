@@ -34,8 +34,8 @@ pub struct CacheReply {
     /// An encoded [`SharedResponse`].
     #[prost(bytes = "bytes", tag = "2")]
     pub response: Bytes,
-    /// How many microseconds before the other node's cache lookup arrived the upstream fetch of the response began. `fetched_after` is how
-    /// many after; one of the two is 0.
+    /// How long before the arrival of the other node's cache lookup the upstream fetch of this response began, in microseconds. If the
+    /// fetch began later, this is 0 and `fetched_after` has the difference.
     #[prost(uint64, tag = "3")]
     pub fetched_ago: u64,
     #[prost(uint64, tag = "4")]
@@ -61,7 +61,8 @@ pub enum ReplyKind {
 pub struct SharedResponse {
     #[prost(string, repeated, tag = "1")]
     pub vary: Vec<String>,
-    /// The cache key of the URL; `variant` is that of this variant. Each has sixteen bytes, and they are equal without `vary`.
+    /// The cache key of the URL. `variant` is the key of this response among those that `Vary` distinguishes. Each has sixteen bytes, and
+    /// they are equal without `vary`.
     #[prost(bytes = "bytes", tag = "2")]
     pub key: Bytes,
     #[prost(bytes = "bytes", tag = "3")]

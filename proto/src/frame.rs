@@ -39,20 +39,20 @@ const BEAT: usize = 32;
 /// The length of the ring number in front of a gossip message.
 const RING: usize = 1;
 
-/// The length of the root hash in front of a batch of records.
+/// The length in bytes of the hash over all of the sender's replicated records (the root hash), which precedes a batch of records.
 const ROOT: usize = 16;
 
-/// The longest body with records. It is kept short because heartbeats wait behind it.
+/// The size limit of a frame body with replicated records, in bytes. It is kept small because heartbeats wait behind such a frame.
 const RECORDS_MAX: usize = 64 << 10;
 
-/// The longest batch of records in one frame.
+/// The size limit of the batch of replicated records in one frame, in bytes.
 pub const BATCH_MAX: usize = RECORDS_MAX - ROOT;
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum Frame {
     /// Introduces the sender: the first frame in both directions, sent once.
     Hello(Hello),
-    /// The reason why the link is refused. No frame follows.
+    /// The reason why the sender refuses this connection between two nodes. No frame follows.
     Refusal(Refusal),
     Gossip {
         ring: Ring,
@@ -73,7 +73,7 @@ pub enum Frame {
     Load(Bytes),
     /// Messages about concurrency limits: reports of requests in flight, and the share of a limit that a node may use.
     Places(Vec<PlaceItem>),
-    /// Purges of cached responses, or how many the sender has. [`crate::purges`] decodes them.
+    /// Purges of cached responses, or how far the sender has read each node's log of purges. [`crate::purges`] decodes them.
     Purges(Bytes),
     /// Bans, or responses that count towards one. [`crate::bans`] decodes them.
     Bans(Bytes),
@@ -87,9 +87,9 @@ pub enum Frame {
 /// The group of members among which a gossip message circulates.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Ring {
-    /// The members of one region.
+    /// Gossip among the members of one region.
     Region,
-    /// The representatives of all regions.
+    /// Gossip between regions, among the members that represent their region to the others.
     World,
 }
 
@@ -100,9 +100,9 @@ pub enum Ring {
 pub struct Beat {
     /// When the sender sent this beat, in microseconds of its own clock; never zero.
     pub sent: u64,
-    /// [`Beat::sent`] of the last beat received from the other side; zero if there was none.
+    /// The [`Beat::sent`] value of the last heartbeat that the sender has received from its peer; zero if there was none.
     pub echo: u64,
-    /// How many microseconds before this beat was sent that last beat arrived.
+    /// The microseconds between the arrival of the heartbeat that `echo` refers to and the sending of this one.
     pub echo_delay: u64,
     /// The sender's wall clock, in microseconds since 1970.
     pub wall_time: u64,
@@ -129,7 +129,7 @@ pub enum FrameKind {
 pub enum FrameError {
     /// The frame is longer than the limit for all frames, or than that for its kind.
     TooLong { length: usize, max: usize },
-    /// The envelope, or a body of a fixed layout, is incomplete.
+    /// The frame is too short for its four-byte envelope, or for the fixed-size body that its kind has.
     TooShort { length: usize },
     /// The frame's envelope names a layout version that no release has written.
     Layout(u8),
@@ -376,7 +376,7 @@ impl fmt::Display for FrameError {
 
 impl std::error::Error for FrameError {}
 
-/// The encoding of all fixed layouts: fixed width, little-endian, at most [`BEAT`] bytes.
+/// The bincode encoding of frame bodies with a fixed layout: fixed-width little-endian integers, at most [`BEAT`] bytes in all.
 const FIXED: Configuration<LittleEndian, Fixint, Limit<BEAT>> =
     bincode::config::standard().with_little_endian().with_fixed_int_encoding().with_limit::<BEAT>();
 

@@ -57,7 +57,8 @@ pub struct LimitItem {
 /// The header of an item in a rate limit message: the limit and key that the item is about, and its sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct ItemHeader {
-    /// Two parts of a hash of the limit's name and the key's values: `key` finds the key, `check` verifies it.
+    /// The part of the hash of a limit's name and key values that is used to look the key up. `check` is a second part, which verifies the
+    /// match.
     pub key: u64,
     pub check: u32,
     /// A hash of the limit's name.
@@ -169,8 +170,8 @@ pub struct DecisionReply {
 /// What a member has used of a quota, reported by itself or by another node that has learned it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct QuotaUsed {
-    /// The window of the quota: the seconds from 1970 to its beginning, times 2³¹, plus a number for the time of the
-    /// last reset within it.
+    /// Identifies the quota's window: its start in seconds since 1970, times 2³¹, plus a number that encodes when the key was last reset
+    /// within the window.
     pub window_start: u64,
     /// A hash of the member's name.
     pub member: u64,
@@ -204,7 +205,7 @@ pub struct QuotaRow {
 const ROW: usize = 24 + 24;
 
 impl QuotaRow {
-    /// The [member](QuotaUsed::member) of rows in which a node stores its own usage.
+    /// The value of [`member`](QuotaUsed::member) in the stored quota rows that have this node's own usage.
     pub const THIS_NODE: u64 = 0;
 
     /// Set in the [window start](QuotaUsed::window_start) of a stored quota row that has the usage of all other nodes together. A node that
@@ -435,7 +436,7 @@ pub(crate) mod tests {
         bytes.to_vec()
     }
 
-    /// These bytes are the protocol: every release sends them.
+    /// Pins the wire encoding of a rate limit message, which has to be the same in every release.
     #[test]
     fn an_item_has_these_bytes_in_every_release() {
         let header = ItemHeader { key: 0x0102, check: 3, limit: 4, number: 5 };

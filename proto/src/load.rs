@@ -37,8 +37,8 @@ pub struct LoadReport {
     pub span: u32,
     /// Requests that wait for the head of a response now.
     pub in_flight: u32,
-    /// The number of requests that load shedding has let pass: they were refused neither by their class and cohort nor for a long queue.
-    /// Limits may have refused them afterwards.
+    /// The number of requests that load shedding has let pass: it refused them neither for their importance class and cohort (hash bucket)
+    /// of callers, nor for a long queue. Limits may have refused them afterwards.
     pub passed: u32,
     /// Requests that were sent to the service.
     pub started: u32,
@@ -89,7 +89,7 @@ pub struct LoadLimit {
     pub capacity: f32,
     /// The number of requests that the overloaded service should have in flight.
     pub in_flight: f32,
-    /// The share of all requests that is refused.
+    /// The fraction of all requests to the overloaded service that load shedding refuses.
     pub refused: f32,
     /// The importance class at which load shedding cuts off: requests of lower classes are refused, and those of higher ones pass.
     pub class: u8,

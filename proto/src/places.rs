@@ -28,7 +28,7 @@ pub struct PlaceItem {
     pub from: u64,
     pub to: u64,
     pub hops_left: u8,
-    /// Two parts of a hash of the limit's name and the key's values.
+    /// Identifies a key of a concurrency limit by two parts of a hash of the limit's name and the key's values.
     pub key: (u64, u32),
     pub body: PlaceBody,
 }
@@ -56,8 +56,8 @@ pub struct PlaceReport {
     /// The number of requests that the node has admitted since its previous report.
     pub admitted: u32,
     pub refused: u32,
-    /// The share of the concurrency limit that is in force at the node. Its number is 0 if it came from another coordinating node (owner)
-    /// of the key.
+    /// The share of the concurrency limit that is in force at the reporting node. Its `number` is 0 if it was granted by another node than
+    /// the one that coordinates the key now (its owner).
     pub grant: PlaceGrant,
 }
 

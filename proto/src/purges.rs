@@ -33,7 +33,7 @@ pub enum PurgeMessage {
 pub struct PurgeBatch {
     pub log: u64,
     pub first: u64,
-    /// Whether the sender has forgotten the cache purges before number `first`.
+    /// Whether `first` is the oldest cache purge that the sender still has of this log, because it has discarded the earlier ones.
     pub is_oldest: bool,
     /// How long ago the last cache purge in this purge log was made, in seconds.
     pub idle: u32,

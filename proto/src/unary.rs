@@ -3,7 +3,7 @@
 use bytes::{BufMut as _, Bytes, BytesMut};
 use prost::Message;
 
-/// The length of what precedes a message: a flag for compression, and the message's length.
+/// The length in bytes of the prefix of a gRPC message: a flag for compression, and the message's length.
 const PREFIX: usize = 5;
 
 pub fn encode(message: &impl Message) -> Bytes {

@@ -124,7 +124,7 @@ fn constant_time_eq(given: &[u8], token: &[u8]) -> bool {
     black_box(difference) == 0
 }
 
-/// Counts wrong tokens. A valid token is accepted at any time.
+/// Counts recent admin API requests with a wrong token, so that further ones can be told to wait. A valid token is accepted at any time.
 #[derive(Debug, Default)]
 pub(super) struct Lockout {
     failures: VecDeque<Instant>,

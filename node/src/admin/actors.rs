@@ -99,7 +99,8 @@ impl AdminRequest<'_> {
         Ok(Reply::json(&report).status(StatusCode::ACCEPTED))
     }
 
-    /// The highest ancestor of this actor that does not run.
+    /// Returns the stopped ancestor of an actor that is closest to the root of the supervision tree. `None` if all its ancestors are
+    /// running.
     fn stopped_ancestor(&self, id: &ActorPath) -> Option<StoppedAncestor> {
         let mut views: Vec<ActorStatus> = self.backend.actors().into_iter().filter(|view| view.id != *id && view.id.covers(id)).collect();
         views.retain(|view| view.state != ActorState::Running);
@@ -161,7 +162,7 @@ fn actor_report(view: &ActorStatus, now: Instant) -> ActorReport {
     }
 }
 
-/// Sums up the actors that are folded into one row.
+/// Adds up the actors below one actor of the supervision tree: their number, those not running, their restarts and their waiting messages.
 fn sums<'a>(actors: impl Iterator<Item = &'a ActorStatus>) -> ActorSums {
     let mut sums = ActorSums::default();
     for view in actors {

@@ -25,7 +25,8 @@ pub(super) struct AdminConnection {
 }
 
 impl AdminConnections {
-    /// Adds a connection, and closes the oldest one without a valid token if there are too many. `None` if all connections have one.
+    /// Registers a new admin connection. At the connection limit, it closes the oldest connection that has not sent a valid token, or
+    /// returns `None` if all of them have sent one.
     pub(super) fn add(&self) -> Option<Arc<AdminConnection>> {
         let mut connections = self.lock();
         if connections.len() >= CONNECTIONS_MAX {
@@ -59,7 +60,7 @@ impl AdminConnection {
         self.authenticated.store(true, Relaxed);
     }
 
-    /// Returns when this connection has to close for a new one.
+    /// Waits until this admin connection has to close to make room for a new one.
     pub(super) async fn wait_for_eviction(&self) {
         self.evicted.notified().await;
     }

@@ -104,7 +104,7 @@ impl Console {
     }
 }
 
-/// Adds to a request with a console session the `Authorization` header with which the session began.
+/// If the request has the cookie of a web console session, adds the `Authorization` header with which that session began.
 pub(super) fn restore(head: &mut Parts, console: &Console, now: Instant) {
     // Other ports of the same host count as the same site, so `SameSite` does not keep their pages from sending the cookie.
     let is_own = head.headers.get("sec-fetch-site").is_none_or(|site| site == "same-origin" || site == "none");

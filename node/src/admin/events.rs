@@ -75,7 +75,7 @@ fn node_event(id: u64, event: Event, node: &str) -> NodeEvent {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct ClockDifference {
     ahead: i64,
-    /// The most by which `ahead` may be off, in milliseconds.
+    /// The largest possible error of the estimated clock difference (`ahead`), in milliseconds.
     error: i64,
 }
 

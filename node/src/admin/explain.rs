@@ -58,7 +58,8 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-/// Most routes of each kind that are listed although they do not handle the request, best first.
+/// The most entries in each list of alternatives that `shoal explain` shows: routes that match the request but rank lower, routes that do
+/// not match it, and excluded endpoints. Routes are listed best first.
 const OTHERS_MAX: usize = 20;
 
 /// Explains a request on a running node.
@@ -96,7 +97,7 @@ pub(crate) struct ExplainContext<'a> {
     pub(crate) bans: Option<&'a Bans>,
     pub(crate) keys: &'a ApiKeyRegistry,
     pub(crate) login_throttle: &'a LoginThrottle,
-    /// How long a region has been unreachable.
+    /// The longest time for which any region of the cluster has been unreachable from this node. Zero if all are reachable.
     pub(crate) region_silence: Duration,
     pub(crate) listeners: Vec<ListenerPorts>,
 }

@@ -119,7 +119,7 @@ impl FuzzCluster {
         [self.client.request().to_wire(2), self.renewal.clone()]
     }
 
-    /// Returns the reply to an enrolment request.
+    /// Handles a node's request to join the cluster (enrolment), and returns the reply with its certificate or the refusal.
     pub fn admit(&self, request: &EnrolRequest) -> Result<EnrolReply, Refusal> {
         let request = CertificateRequest::from_wire(request)?;
         let grant = self.server.enrol(&request, |_| false, self.wall).map_err(|no| no.to_wire())?;
@@ -173,12 +173,12 @@ fn key(prefix: &[u8], bits: u8) -> Result<KeyPair, AuthorityError> {
     Ok(KeyPair::try_from(der)?)
 }
 
-/// Reads the other side's authentication result.
+/// Reads a peer's verdict on whether it has authenticated this side of the connection.
 pub async fn read_verdict(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
     tls::read_verdict(stream).await
 }
 
-/// Sends this side's authentication result.
+/// Tells a peer whether this side of the connection has authenticated it.
 pub async fn send_verdict(stream: &mut (impl AsyncWrite + Unpin), verified: Result<(), PeerAuthError>) -> io::Result<()> {
     tls::send_verdict(stream, &verified).await
 }
@@ -189,7 +189,7 @@ pub fn peer_page_status(path: &str, query: &str, now: Instant) -> Option<u16> {
     response.rest.is_none().then(|| response.first.status().as_u16())
 }
 
-/// A node without any data.
+/// An admin API backend for fuzzing, which acts as a node without any data.
 struct EmptyBackend;
 
 impl AdminBackend for EmptyBackend {

@@ -37,7 +37,7 @@ pub(crate) struct PendingKeyReset {
     shared: Option<(LimitKey, WindowStart)>,
     /// The limit's name and the key's hash, if the limit is counted in the store of `[redis]`.
     stored: Option<(String, KeyHash)>,
-    /// The description of the reset for the audit log.
+    /// What the audit log records about this reset of a rate limit key.
     pub(super) changes: Option<AuditChanges>,
 }
 
@@ -185,7 +185,7 @@ pub(super) fn allowance(limit: &Limit) -> String {
     }
 }
 
-/// The word for a choice in the configuration, such as `shadow`.
+/// Returns an enum value of a setting as it is written in a configuration file, such as `shadow`.
 pub(super) fn setting_word(choice: impl Serialize) -> String {
     json!(choice).as_str().unwrap_or_default().to_string()
 }

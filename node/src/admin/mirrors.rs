@@ -30,7 +30,8 @@ impl AdminRequest<'_> {
     }
 }
 
-/// Returns the reports of one route's mirrors, or of all mirrors. Differences are listed only for one route.
+/// Returns the reports of one route's traffic mirrors, or of all mirrors. The differences between mirrored and original responses are
+/// included only if `route` is given.
 fn reports(node: &Node, route: Option<&str>) -> Vec<MirrorReport> {
     let snapshot = node.snapshot.load();
     let now = node.world.now();

@@ -158,7 +158,8 @@ fn update_actor_metrics(node: &Node) {
     }
 }
 
-/// Removes the series of routes, services, limits, listeners, providers, queues and certificates that the revision does not have.
+/// Removes the metric series of routes, services, limits, listeners, providers, queues and certificates that the served configuration no
+/// longer has.
 pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
     let snapshot = node.snapshot.load_full();
     let gateway = &snapshot.gateway;
@@ -199,7 +200,7 @@ pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
     });
 }
 
-/// Where a limit is counted, as metrics name it.
+/// Returns the metric label value that says where a limit is counted: in Redis, across the cluster, or on this node alone.
 fn basis(limit: &Limit) -> &'static str {
     match (limit.backend, limit.scope) {
         (LimitBackend::Redis, _) => "redis",

@@ -18,7 +18,8 @@ const READABLE: [&str; 5] = ["preferred_username", "upn", "email", "unique_name"
 const READABLE_MAX: usize = 100;
 
 impl AccessPolicy {
-    /// Returns the operator that a token names, with the roles of all entries that fit. There may be none.
+    /// Verifies a token with the authentication providers of `[[admin.operators]]`, and returns its operator with the roles of all entries
+    /// that match the token. If no entry matches, the operator has no roles.
     pub(super) fn token_operator(&self, token: &[u8], backend: &dyn AdminBackend) -> Result<Operator, AdminError> {
         let mut error = AdminError::WrongToken;
         for provider in self.operator_providers() {
@@ -59,7 +60,8 @@ fn audit_name(provider: &ProviderName, identity: &Identity) -> Arc<str> {
     }
 }
 
-/// Waits until the issuer's keys have arrived, if the token of a request may need them. All later steps decide from memory.
+/// Waits for the token issuer's signing keys if an admin request's bearer token may need keys that the node lacks. After this, the token
+/// can be verified without I/O.
 pub(super) async fn fetch_keys(access: &AccessPolicy, headers: &HeaderMap, node: &Node) {
     let Some(token) = bearer_token(headers) else { return };
     for name in access.operator_providers() {

@@ -54,7 +54,8 @@ pub(super) fn overload_report(live: &LiveService, now: Instant) -> OverloadRepor
     }
 }
 
-/// Returns the text of the event for the start of an overload. It omits what is refused at that moment, which says little about the rest.
+/// Returns the text of the event for the start of a service's overload. It omits which requests are being refused at that moment, because
+/// that says little about the rest of the overload.
 pub(super) fn beginning(service: &str, mode: Option<LimitMode>, status: &LoadStatus) -> Option<String> {
     let (.., worst) = status.overloaded.as_ref()?;
     let (latency, usual) = (millis(worst.latency), millis(worst.usual_latency));

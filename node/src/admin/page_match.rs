@@ -27,10 +27,10 @@ impl AdminTarget {
     }
 }
 
-/// What a path has in place of a template's parameters, as it was sent.
+/// The parts of a request's path that match the parameters of a path template, still percent-encoded.
 struct PathMatch<'a> {
     segments: Vec<&'a str>,
-    /// What stands in place of `{*name}`. It is not decoded, because it is a path itself.
+    /// The rest of the request's path, which the template's `{*name}` matches. It is not percent-decoded, because it is a path itself.
     rest: Option<&'a str>,
 }
 

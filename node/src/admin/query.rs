@@ -25,7 +25,7 @@ pub(super) struct PageRequest {
 /// Which cluster members a change must have been replicated to before the admin API responds, and how long it waits for that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ReplicationWait {
-    /// Only the members of this region, not the whole cluster.
+    /// Whether the admin API waits only for the members of this node's region, instead of the whole cluster.
     pub(super) region: bool,
     pub(super) within: Duration,
 }
@@ -92,7 +92,7 @@ impl<'a> AdminQuery<'a> {
         Self(uri.query().unwrap_or(""))
     }
 
-    /// Refuses unknown parameters. Otherwise a misspelt `limit` would be ignored.
+    /// Fails if the query has any parameter. Otherwise a misspelt one, such as a misspelt `limit`, would be silently ignored.
     pub(super) fn expect_empty(self) -> Result<(), AdminError> {
         match self.pairs().next() {
             None => Ok(()),
@@ -197,7 +197,7 @@ impl<'a> AdminQuery<'a> {
         Ok(filter)
     }
 
-    /// Which events should be shown.
+    /// Parses the query parameters that select events: `kind`, `node`, `since` and `limit`.
     pub(super) fn events(self) -> Result<EventFilter, AdminError> {
         let (mut page, mut filter) = (PageParameters::default(), EventFilter::default());
         for (name, value) in self.pairs() {
@@ -243,7 +243,7 @@ impl<'a> AdminQuery<'a> {
         parameters(self.pairs())
     }
 
-    /// A page of the API keys, and which keys it should have.
+    /// Parses the query for a list of API keys: the paging parameters, and the filters `client` and `source`.
     pub(super) fn keys(self) -> Result<(PageRequest, KeyFilter), AdminError> {
         let (mut page, mut filter) = (PageParameters::default(), KeyFilter::default());
         for (name, value) in self.pairs() {
@@ -286,7 +286,7 @@ impl<'a> AdminQuery<'a> {
     }
 }
 
-/// Collects `limit` and `cursor`.
+/// Collects the paging parameters of a query, `limit` and `cursor`, while it is parsed.
 #[derive(Default)]
 struct PageParameters {
     limit: Option<usize>,
@@ -294,7 +294,7 @@ struct PageParameters {
 }
 
 impl PageParameters {
-    /// Returns whether the parameter is `limit` or `cursor`.
+    /// Stores the value of a query parameter if it is `limit` or `cursor`, and returns whether it is. Fails for an invalid or repeated one.
     fn accept(&mut self, name: &str, value: &str) -> Result<bool, AdminError> {
         let twice = match name {
             "limit" => match value.parse() {
@@ -323,7 +323,7 @@ pub(super) fn unknown(name: &str, known: &str) -> AdminError {
     refused(format!("`{}` is not known here; {known}", shortened(name)))
 }
 
-/// The name for an error message, at most 40 characters of it.
+/// Truncates a query parameter's name to 40 characters, for quoting it in an error message.
 fn shortened(name: &str) -> Cow<'_, str> {
     match name.char_indices().nth(40) {
         Some((end, _)) => Cow::Owned(format!("{}…", &name[..end])),

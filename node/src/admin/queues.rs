@@ -97,7 +97,7 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
     reports
 }
 
-/// Returns the queues of members that are not alive, as they last reported them.
+/// Returns the message queues of cluster members that are not alive, with the backlog that each member last reported.
 pub(super) fn stranded(node: &Node) -> Vec<QueueReport> {
     let is_away = |name: &str| node.cluster_node.as_ref().is_some_and(|cluster| !cluster.is_alive(name)) && *node.records.origin != *name;
     let backlogs = node.records.backlogs().into_iter().filter(|backlog| is_away(&backlog.node));

@@ -50,7 +50,7 @@ pub(crate) fn milliseconds(span: f64) -> String {
     }
 }
 
-/// Escapes control characters for a terminal, because callers choose much of what is recorded.
+/// Escapes control characters for a terminal, because much of the text in a request's record comes from the caller.
 pub(crate) fn printable(text: &str) -> String {
     text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
 }
@@ -96,7 +96,7 @@ fn processors(record: &RecentRequest) -> Option<String> {
     Some(outcomes(record.processors.as_deref()?) + &error)
 }
 
-/// Turns `a=x,b=y` into `a: x, b: y`.
+/// Formats the recorded outcomes of a request's mirrors or external processors for display: `a=x,b=y` becomes `a: x, b: y`.
 fn outcomes(pairs: &str) -> String {
     printable(pairs).replace('=', ": ").replace(',', ", ")
 }

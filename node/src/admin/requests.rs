@@ -22,7 +22,7 @@ pub(crate) struct RequestFilter {
     pub reason: Option<String>,
     /// `failed`, `refused`, `slow`, `retried` or `sampled`, or several of them with commas between.
     pub kind: Option<String>,
-    /// Only requests that ended after this time, in the form of the log.
+    /// Selects requests that ended after this time, which is written as in the access log: `2026-01-02T03:04:05.000Z`.
     pub after: Option<String>,
     pub limit: usize,
 }

@@ -19,7 +19,8 @@ use std::sync::Arc;
 pub(super) struct Operator {
     pub(super) name: Arc<str>,
     roles: Vec<AdminRole>,
-    /// Patterns of the documents to which `config-admin` is confined. `None` if it is not.
+    /// The name patterns of the configuration documents that the operator may change with the role `config-admin`. `None` if the role is
+    /// not restricted to certain documents.
     pub(super) documents: Option<Arc<[Arc<str>]>>,
     /// The user, if the request has a name and a password.
     pub(super) user: Option<PasswordUser>,
@@ -56,7 +57,7 @@ impl Operator {
         Self { documents: (is_confined && !has_all).then(|| patterns.into()), ..Self::new(name, roles) }
     }
 
-    /// The operator whom these entries of `[[admin.operators]]` fit.
+    /// Creates an operator with the combined rights of these matching entries of `[[admin.operators]]`.
     pub(super) fn from_rules<'a>(name: Arc<str>, rules: impl Iterator<Item = &'a OperatorRule>) -> Self {
         Self::with_grants(name, rules.map(|rule| (&rule.roles[..], rule.documents.as_deref())))
     }

@@ -12,10 +12,10 @@ use std::{
     time::Duration,
 };
 
-/// When to try again while many passwords are being checked.
+/// How long an operator is told to wait when a sign-in is refused because the node is checking too many passwords.
 const BUSY: Duration = Duration::from_secs(1);
 
-/// The checked name and password of a request.
+/// A request extension with the result of checking an admin request's user name and password.
 #[derive(Clone)]
 struct SignIn(Result<PasswordUser, PasswordError>);
 

@@ -406,7 +406,7 @@ pub(super) fn percent_encoded(word: &str) -> String {
     encoded
 }
 
-/// Which certificates are trusted.
+/// Which TLS server certificates a command trusts when it sends a request.
 #[derive(Clone, Copy)]
 pub(super) enum CertificateTrust<'a> {
     /// Certificates signed by a CA in this file, or by a CA that the system trusts if there is no file.

@@ -10,7 +10,8 @@ use super::{
 use api::auth::{EndedSessions, IssuerReport, LogoutOrder, ProviderReport};
 use http::Method;
 
-/// The end of the error message with which a node of 0.3.0 refuses the `wait` parameter of a logout. It has ended no session then.
+/// The end of the error message with which a node of version 0.3.0 refuses the `wait` parameter of a logout. Such a node has not ended any
+/// session, so the logout is sent again without `wait`.
 const WAIT_IS_UNKNOWN: &str = "`wait` is not known here";
 
 #[derive(clap::Subcommand, Debug)]

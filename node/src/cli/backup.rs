@@ -31,7 +31,8 @@ use std::{
 /// The file name that stands for standard output or input.
 const STREAM: &str = "-";
 
-/// With `--every`, the longest time between two checks of the directory. It also gives a new node time to get the cluster's records.
+/// With `shoal backup --every`, the longest time between two checks of whether a backup is due. The wait before the first check also gives
+/// a new node time to get the cluster's records.
 const LOOK_PAUSE: Duration = Duration::from_secs(300);
 
 #[derive(clap::Args, Debug)]
@@ -88,7 +89,7 @@ struct BackupSummary {
     has_documents: bool,
     has_usage: bool,
     has_queues: bool,
-    /// The `state_dir`, after a restore.
+    /// The `state_dir` into which the backup was restored. `None` unless the command is a restore.
     #[serde(skip_serializing_if = "Option::is_none")]
     restored_into: Option<String>,
 }

@@ -10,7 +10,7 @@ use api::certificates::CertificateReport;
 use http::Method;
 use serde_json::{Map, Value};
 
-/// The most names of one certificate in the table.
+/// The most host names that `shoal certificates` lists for one certificate. Further ones are only counted.
 const NAMES_MAX: usize = 3;
 
 #[derive(clap::Args, Debug)]

@@ -217,8 +217,8 @@ fn overshoot(limit: &Limit, costs: &[&::config::ReportedCost]) -> String {
     most.map(|most| format!("; counts reported costs, so each request in flight may add up to {most}")).unwrap_or_default()
 }
 
-/// What a limit admits for one key while all nodes can reach each other: the burst, the rate, and what a caller can get in addition by using
-/// all nodes at once. After a restart all buckets are full.
+/// Describes the most that a limit admits for one key while all nodes can reach each other: the burst, the rate, and what a caller can get
+/// in addition by using all nodes at once. After a restart all token buckets are full.
 fn worst_case(limit: &Limit) -> String {
     let key: Vec<String> = limit.key.iter().map(key_part_name).collect();
     let key = match &limit.envoy {

@@ -52,7 +52,7 @@ const ORDERS_CHANGE: &str = include_str!("demo/orders_change.toml");
 const MAIN_FILE: &str = "shoal.toml";
 const ORDERS_FILE: &str = "orders.toml";
 
-/// How long each request to the admin API may take at the start.
+/// The timeout for each admin API request that the demo sends while it starts.
 const START_MAX: Duration = Duration::from_secs(20);
 
 /// How long requests in flight may take when the demo ends. Its event streams would never end by themselves.
@@ -164,7 +164,7 @@ async fn start_cluster(world: &Arc<dyn World>, folder: &DemoFolder) -> Result<De
     Ok(nodes)
 }
 
-/// Creates a client that can get tokens, and returns its secret.
+/// Creates the API client `demo`, and returns its client secret, which can be exchanged for tokens.
 async fn create_client(world: &dyn World, nodes: &DemoCluster) -> Result<String, CliError> {
     create_key(world, nodes, "/v1/clients/demo/secret", "{}").await
 }
@@ -231,7 +231,7 @@ fn no_port(error: &io::Error) -> CliError {
 
 /// What the demo prints at its start: the nodes, and commands to try.
 struct DemoGuide {
-    /// Name, gateway and admin of each node.
+    /// The name, the gateway address and the admin API address of each demo node.
     nodes: Vec<(&'static str, SocketAddr, SocketAddr)>,
     token: String,
     /// The link that signs a browser in to the console.
@@ -248,7 +248,7 @@ struct DemoGuide {
 /// Commands are padded to this width, so that their comments are aligned.
 const COMMAND: usize = 68;
 
-/// One command and its expected result.
+/// A sample request that the demo suggests trying, with its expected result.
 struct DemoRequest {
     topic: &'static str,
     path: &'static str,

@@ -272,7 +272,8 @@ enum Target {
 }
 
 impl Target {
-    /// Sends the change or its dry run. With `after`, the node refuses the change if a document has changed since that dry run.
+    /// Sends a configuration change, or its dry run, to the admin API. If `after` has the report of an earlier dry run, the node refuses
+    /// the change if a document has changed since then.
     fn send(
         &self,
         query: &str,

@@ -27,7 +27,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// and with all of their nodes.
 const SETTLED_MS: u64 = 2_000;
 
-/// The query that `--follow` repeats. Some events, such as that a limit no longer refuses, are found only a minute after they happened.
+/// The query that `shoal events --follow` repeats. It looks back some minutes, because some events, such as the end of a limit's refusals,
+/// are detected only a minute after they happened.
 const FOLLOWED: &str = "since=3m&limit=500";
 
 /// How many printed event reports `shoal events --follow` remembers to avoid duplicates: more than there can be in the period that it
@@ -37,7 +38,7 @@ const SHOWN_MAX: usize = 100_000;
 /// The smallest clock correction or uncertainty, in milliseconds, that is reported.
 const NOTABLE_MS: u64 = 100;
 
-/// The most members that are named in one line.
+/// The most cluster members that `shoal events` names in one line. Further ones are only counted.
 const NAMES_MAX: usize = 5;
 
 #[derive(clap::Args, Debug)]
@@ -148,7 +149,7 @@ impl ShownEvents {
         item.ids.iter().all(|id| !self.ids.contains(id))
     }
 
-    /// Remembers an event as shown. Returns whether none of its reports was shown before.
+    /// Remembers an event as printed, by the ids of the nodes' reports that were merged into it. Returns whether all of those ids are new.
     fn add(&mut self, item: &ClusterEvent) -> bool {
         let is_new = self.is_new(item);
         for id in &item.ids {

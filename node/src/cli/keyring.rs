@@ -236,7 +236,7 @@ fn list(keyring: &Keyring, output: OutputFormat, terminal: &mut Terminal<'_>) ->
     Ok(())
 }
 
-/// Prints the state that a key has after a step of a rotation, and as text also the next step.
+/// Prints the state of a keyring key after a step of its rotation. Text output also says what the operator should do next.
 fn print_step(
     purpose: KeyPurpose,
     id: KeyId,

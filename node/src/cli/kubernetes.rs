@@ -40,7 +40,8 @@ use std::{
 /// The directory in which the kubelet mounts the credentials of a pod's service account.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The shortest validity of a join token. A shorter one could expire before the next run replaces it.
+/// The shortest validity of a join token that `shoal kubernetes` creates. A shorter one could expire before the command's next run replaces
+/// it.
 const EXPIRES_MIN: Duration = Duration::from_secs(60);
 
 #[derive(clap::Subcommand, Debug)]
@@ -180,7 +181,8 @@ struct ClusterRoot {
     keyring: Keyring,
 }
 
-/// Reads the root CA and keyring from their Secret, or creates them if `may_create`. `wanted` is the Secret that they are needed for.
+/// Reads the root CA and keyring from their Kubernetes Secret, or creates them if `may_create`. `wanted` is the name of the Secret that is
+/// to be made with them.
 async fn find_or_create_root(
     args: &RegionArgs,
     wanted: &str,
@@ -321,7 +323,7 @@ impl<'a> SecretReport<'a> {
 /// The keys of a Secret with their values.
 type SecretParts = BTreeMap<String, Secret>;
 
-/// The Secrets of a namespace.
+/// Reads and writes the Secrets of one Kubernetes namespace through the API server.
 struct SecretStore {
     api: KubernetesApi,
     namespace: String,

@@ -24,7 +24,8 @@ use std::{
 /// The interval of `--watch` and `--wait`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval of `--wait` for a node with a backlog, which reports its final counts only for a moment.
+/// How often `--wait` polls a draining node that still has queued messages. It is short because the node reports its final message counts
+/// only for a moment before it ends.
 const BACKLOG_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args, Debug)]

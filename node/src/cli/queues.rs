@@ -150,7 +150,7 @@ pub(super) fn queues(args: &Args, context: &CliContext, terminal: &mut Terminal<
     })
 }
 
-/// A line for each queue of which a node has messages on its disk.
+/// Formats a line for each queue and node with waiting messages or dead letters on disk. `line` builds it from a phrase with the counts.
 pub(super) fn backlog_lines(reports: &[QueueReport], mut line: impl FnMut(&QueueReport, String) -> Option<String>) -> String {
     let of_report = |report: &QueueReport| {
         let (waiting, dead) = report.waiting.zip(report.dead).filter(|(waiting, dead)| waiting + dead > 0 && !report.is_in_broker)?;

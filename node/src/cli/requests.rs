@@ -182,7 +182,8 @@ fn cells(record: &RecentRequest) -> [String; 8] {
     ]
 }
 
-/// What went wrong, in a word: the code of the response, or the last attempt that failed.
+/// Says briefly what went wrong with a request: shoal's error code, the outcome of the last failed upstream attempt, or both. Without
+/// either, it returns `slow` for a slow request.
 fn reason(record: &RecentRequest) -> String {
     let failed = record.attempts.iter().rfind(|attempt| attempt.outcome != "answered");
     match (&record.error_code, failed) {

@@ -72,7 +72,7 @@ fn start(
     serve(gateway, Some(files), given, context, terminal)
 }
 
-/// The warning for `--insecure-dev`.
+/// Returns the warning to print if the node is started with `--insecure-dev`, which turns off authentication between nodes.
 fn insecure_dev_warning(args: &Args, gateway: &GatewayConfig) -> Option<&'static str> {
     args.insecure_dev.then_some(match &gateway.cluster {
         Some(cluster) if cluster.is_loopback_only() => "any process on this machine can act as any node of the cluster",

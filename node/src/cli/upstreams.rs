@@ -83,7 +83,7 @@ pub(super) fn upstreams(args: &Args, context: &CliContext, terminal: &mut Termin
     Ok(Exit::Ok)
 }
 
-/// One line for each endpoint that other nodes judge in another way than the one that was asked.
+/// Formats a line for each endpoint whose health at other nodes differs from its health at the node that the command has asked.
 fn differences(services: &[UpstreamReport], page: &ClusterUpstreams) -> String {
     let mut notes = String::new();
     for service in services {

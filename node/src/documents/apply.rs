@@ -250,8 +250,8 @@ impl Documents {
         Ok(silent)
     }
 
-    /// Has one member confirm that it can load a configuration change. A document that no member can serve is not stored, whichever members
-    /// are skipped.
+    /// Has one member confirm that it can load a configuration change. This is required even if the operator skips members, so that a
+    /// document which no member can serve is never stored.
     async fn prepare_at_one(self: &Arc<Self>, members: &[Participant], head: &Head) -> Result<(), ChangeError> {
         let mut refusals = Vec::new();
         for member in members.iter().filter(|member| member.status.follows) {
@@ -352,7 +352,8 @@ impl Documents {
     }
 }
 
-/// Lists the members that do not serve all of the stored configuration, against which a proposed change is compared.
+/// Lists the members that do not serve all of the stored configuration. A dry run compares a proposed change with the stored configuration,
+/// not with what these members serve.
 fn holding(survey: &Survey) -> Vec<MemberDocuments> {
     survey.present.iter().filter(|member| member.status.hold.is_some()).map(member_report).collect()
 }

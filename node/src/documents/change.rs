@@ -9,13 +9,13 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 pub(crate) struct ChangeRequest {
     /// The edits by document name: at least one. Together they are one change.
     pub(crate) edits: BTreeMap<Arc<str>, DocumentEdit>,
-    /// The configuration document that the operator has named. `None` if a directory is applied; its unchanged documents need no permission
-    /// and pass every check of the expected revision.
+    /// The name of the one configuration document that the operator changes. `None` if a whole directory is applied; the unchanged
+    /// documents of a directory need no permission and pass every check of the expected revision.
     pub(crate) named: Option<Arc<str>>,
     /// The configuration documents of an applied directory that are left out of `edits` because they are served already.
     pub(crate) unchanged: Vec<Arc<str>>,
-    /// Whether all configuration documents of an applied directory are served already. One is in `edits` only so that there is a change to
-    /// report on.
+    /// Whether all configuration documents of an applied directory are served already. `edits` then still has one of them, only so that
+    /// there is a change to report on.
     pub(crate) is_served_already: bool,
     pub(crate) author: Arc<str>,
     pub(crate) message: String,
@@ -25,12 +25,12 @@ pub(crate) struct ChangeRequest {
     /// Whether the change passes its trial on live traffic even if it refuses more requests than was predicted.
     pub(crate) accepts_refusals: bool,
     pub(crate) without_trial: bool,
-    /// Members that need not accept the change.
+    /// The cluster members that the operator has chosen to skip: the configuration change proceeds without their acceptance.
     pub(crate) skip: Vec<String>,
     /// Whether the change is a rollback. That is for emergencies, so members that crash or are too old do not stop it.
     pub(crate) is_rollback: bool,
     pub(crate) dry_run: bool,
-    /// Whether a dry run asks what the change would do with recent requests.
+    /// Whether the dry run should also predict how the configuration change would treat recent requests.
     pub(crate) impact: bool,
     /// Whether the configuration document replaces all of the node's configuration files, in a dry run at a node that is configured by
     /// files.

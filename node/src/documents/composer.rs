@@ -37,8 +37,8 @@ pub(crate) struct Composer {
     current: Mutex<Option<(u64, Arc<Version>)>>,
     /// A cache of recently assembled configurations, each with its documents' contents and its time of assembly, the latest first.
     assembled: Mutex<Vec<(Contents, Instant, Assembled)>>,
-    /// The last configuration changes that passed validation, cached because those in a canary trial are merged again whenever anything
-    /// happens.
+    /// The last input that passed validation when configuration changes were merged. It is cached because the changes in a canary trial are
+    /// merged again at every refresh of the served configuration.
     fitting: Mutex<Option<Addition>>,
     /// For each configuration document written by a restricted operator, the name patterns of the documents that the operator may change.
     /// Cached with the configuration version that they were computed for.
@@ -61,7 +61,7 @@ struct Addition {
     changes: Vec<BlobId>,
 }
 
-/// One state of the cluster's configuration.
+/// One version of the cluster's configuration: the documents that result from merging its changes, with their contents.
 #[derive(Debug)]
 pub(crate) struct Version {
     /// The hash of the list of documents that make up this version of the configuration.
@@ -93,7 +93,7 @@ impl Unusable {
         if are_all_unchanged { errors().next()?.place.document() } else { None }
     }
 
-    /// The first error, in a line.
+    /// Summarises in one line why the configuration documents cannot be assembled, using the first error.
     pub(crate) fn summary(&self) -> String {
         match self {
             Self::Other(why) => why.clone(),
@@ -143,7 +143,8 @@ impl Composer {
         merged(drafts).or_else(|| merged(&fitting())).unwrap_or_else(|| current.clone())
     }
 
-    /// Merges changes into a version of the configuration. Passing a `similar` version only saves time.
+    /// Merges configuration changes into one version of the cluster's configuration. A `similar` version makes this faster, and does not
+    /// affect the result.
     fn merge(&self, heads: Heads, similar: Option<&Version>, now: Instant) -> Arc<Version> {
         let list = heads.latest().and_then(|latest| self.library.list(latest.revision.list)).unwrap_or_default();
         let fits = |before: &Contents, after: &Contents, changes: &[Arc<Head>]| self.fits(before, after, changes);
@@ -227,8 +228,8 @@ impl Composer {
         }
     }
 
-    /// Returns the configuration documents that have to wait because the node cannot serve another document of the same change, each with
-    /// the reason.
+    /// Returns the configuration documents that the node holds back because it cannot serve another document that was changed together with
+    /// them, each with the reason.
     fn rest_of_held_sets(&self, gateway: &GatewayConfig, contents: &Contents, fallbacks: Fallbacks<'_>) -> Vec<(Arc<str>, String)> {
         let served = fallbacks.served;
         if gateway.held.is_empty() || served.carried.documents().is_empty() {
@@ -284,8 +285,8 @@ impl Composer {
         all.clone()
     }
 
-    /// Returns the access restrictions of the `current` configuration documents, if the node serves older ones. `reads_current` is false
-    /// for a node that may crash on reading them.
+    /// If the node serves outdated configuration documents, returns the access restrictions that the `current` ones add. With
+    /// `reads_current` false, it does not parse the current documents, because the node may crash on them.
     pub(super) fn newer_protection(&self, served: &GatewayConfig, current: &Contents, reads_current: bool) -> Option<Arc<NewerProtection>> {
         let content = |name: &str| self.library.content(*current.get(name)?);
         let names = current.names().into_iter().chain(served.carried.documents().iter().map(|document| &document.name)).cloned();

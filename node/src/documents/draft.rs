@@ -11,7 +11,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 const DOCUMENTS_MAX: usize = 10_000;
 
-/// The most document names, removed ones included. Those are remembered, so that a node that was down cannot bring them back.
+/// The most names of configuration documents in a cluster, including those of removed documents. Removed names are remembered so that a
+/// node that was down cannot bring their documents back.
 const NAMES_MAX: usize = 50_000;
 
 #[derive(Clone)]
@@ -25,7 +26,7 @@ pub(super) struct Draft {
     pub(super) warnings: Vec<ConfigProblem>,
     /// Whether the configuration documents already have the proposed contents.
     pub(super) is_same: bool,
-    /// Why the change's author is not shown what it would do with recent requests. `None` if that may be shown.
+    /// Why the author of the configuration change is not shown its predicted effect on recent requests. `None` if that may be shown.
     pub(super) unjudged: Option<String>,
 }
 
@@ -198,8 +199,8 @@ impl Documents {
         if errors.is_empty() { Ok(()) } else { Err(ChangeError::Invalid(errors)) }
     }
 
-    /// Returns the configuration before the document's last change, if this rollback undoes that change and it was made by the same
-    /// operator or by one restricted to certain documents.
+    /// For a rollback that undoes a document's last change, returns the configuration from before that change. `None` unless that change
+    /// was made by the operator who rolls back, or by an operator who is restricted to certain documents.
     fn before_own_change(&self, request: &ChangeRequest, base: &Version, contents: &Contents) -> Option<Arc<GatewayConfig>> {
         if !request.is_rollback {
             return None;
@@ -223,7 +224,7 @@ impl Documents {
         Some(self.composer.check(&contents, &[]).ok()?.gateway)
     }
 
-    /// The configurations before and after the change, made in the same way so that they can be compared.
+    /// Assembles the configurations before and after a proposed change, both in the same way so that they can be compared.
     fn old_and_new(
         &self,
         request: &ChangeRequest,

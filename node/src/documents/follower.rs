@@ -178,7 +178,8 @@ impl Documents {
         }
     }
 
-    /// Writes the replicated records that announce this node's configuration changes again, if they were lost with the records' file.
+    /// Rewrites the replicated records that announce the configuration changes made through this node, if those records are missing because
+    /// the file that stores them was lost.
     async fn announce_own_changes(self: &Arc<Self>) {
         let own = self.library.with_heads(|heads| heads.iter().filter(|head| head.revision.node == self.name).cloned().collect::<Vec<_>>());
         for head in own {

@@ -114,7 +114,7 @@ pub(super) struct MemberStatus {
     pub(super) is_ready: bool,
     pub(super) connections: usize,
     /// Whether the member runs 0.4.0 or later. Earlier releases do not say which response statuses are certain when they predict a
-    /// configuration change's effect, and their canary trials leave bans behind.
+    /// configuration change's effect, and bans caused by their canary trials remain after the trial.
     pub(super) knows_sets: bool,
 }
 
@@ -284,8 +284,8 @@ impl Documents {
         result
     }
 
-    /// Builds the configuration that this node would serve with a proposed change and the documents that it was checked with. Other
-    /// documents may be held back if the node cannot serve them.
+    /// Assembles the configuration that this node would serve with a proposed change, on top of the configuration documents against which
+    /// the change was validated. Documents that the change does not touch may be held back if the node cannot serve them.
     async fn draft_gateway(self: &Arc<Self>, change: &Change, unprepared: &Unprepared) -> Result<Arc<GatewayConfig>, String> {
         let draft = change.lead().clone();
         let now = self.world.now();
@@ -304,8 +304,8 @@ impl Documents {
         })
     }
 
-    /// Returns the configuration with which a change's effect on recent requests is predicted. A node that cannot serve some configuration
-    /// documents prepares it in full, since only that finds all such documents.
+    /// Builds the configuration with which a change's effect on recent requests is predicted. If the node is holding back documents that it
+    /// cannot serve, it also prepares the configuration as for serving, because only that finds all such documents.
     async fn impact_gateway(self: &Arc<Self>, change: &Change) -> Result<Arc<GatewayConfig>, String> {
         if self.gateway().held.is_empty() { self.draft_gateway(change, &Unprepared::default()).await } else { self.prepare(change).await }
     }

@@ -27,7 +27,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-/// The most problems in one reply.
+/// The most configuration errors or warnings in one admin API reply.
 const PROBLEMS_MAX: usize = 100;
 
 /// The size limit of the text diff for a directory of configuration documents. Once it is reached, further documents are left out.
@@ -115,7 +115,7 @@ impl Documents {
         self.composer.current(self.world.now())
     }
 
-    /// The documents that exist, by name.
+    /// Lists up to `count` of the cluster's configuration documents, sorted by name and starting after the name `after`.
     pub(crate) fn list(&self, after: Option<&str>, count: usize) -> Vec<(String, ListedDocument)> {
         let current = self.current();
         let gateway = self.gateway();

@@ -15,7 +15,7 @@ pub(crate) enum PartKind {
 }
 
 impl PartKind {
-    /// Returns the name of this kind's table in a configuration file.
+    /// Returns the name of the TOML table for this kind of resource in a configuration file, such as `route`.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Route => "route",

@@ -54,8 +54,8 @@ struct Look {
     refusals: u64,
     /// The number of the canary trial's requests to changed routes, without cache hits. `None` if the changed routes are not known.
     changed_requests: Option<u64>,
-    /// Of the members that do not serve the configuration change, the one with most requests to the changed routes, if those are enough for
-    /// a canary trial. This node is the last choice.
+    /// The member outside the canary trial with the most requests to the changed routes, if it has enough of them to be a better canary.
+    /// This node is chosen only if no other member qualifies.
     busiest: Option<Arc<str>>,
     /// The endpoints with unanswered requests, for each member that serves the configuration change as a canary.
     waiting: Vec<Vec<WaitingEndpoint>>,

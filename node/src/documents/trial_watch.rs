@@ -63,8 +63,9 @@ impl TrialWatch {
         self.endpoints.waiting(draft)
     }
 
-    /// Returns, by route, how many 5xx responses may belong to requests that began before a change's trial. Endpoints do not count by
-    /// route, so each route of a service gets all of that service's, and every route those of a service whose routes are no longer known.
+    /// Returns, by route, how many 5xx responses may belong to requests that began before a change's canary trial. Failures are counted by
+    /// service, so each route is credited with all failures of its services, and with those of any service whose routes are no longer
+    /// known.
     pub(super) fn earlier_failures(&self, draft: &Snapshot, answers: &AnswerCounts) -> BTreeMap<String, u64> {
         let failures = self.endpoints.earlier_failures(draft);
         if failures.is_empty() {

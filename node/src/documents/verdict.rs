@@ -31,18 +31,19 @@ const CLEAR: f64 = 4.5;
 /// The prediction comes from other traffic than the trial's.
 const FORETOLD_MARGIN: f64 = 0.5;
 
-/// The significance level for failing a trial because a new endpoint answers nothing: the highest probability that the service's usual
-/// latency explains that.
+/// The significance level for failing a canary trial because a new endpoint has answered no request. The trial fails if the probability
+/// that the service's usual latency explains the silence is at most this.
 const BY_CHANCE_MAX: f64 = 0.001;
 
 struct ErrorClass {
     name: &'static str,
     statuses: &'static [RangeInclusive<u16>],
     count: fn(&RouteAnswers) -> u64,
-    /// Whether a canary trial counts this class of errors on a route without earlier requests to compare with. A new route may well refuse,
-    /// or answer 404. One that takes requests from other routes is judged for the statuses that the impact analysis could not rule out.
+    /// Whether a canary trial counts this class of error statuses on a route without earlier requests to compare with. A new route may
+    /// rightly refuse requests or answer 404. Even if this is false, the class counts where the change's predicted effect could not rule it
+    /// out, as on a route that takes requests from other routes.
     counts_on_new_routes: bool,
-    /// Whether this class of statuses is a refusal, whose rise an operator can accept before a change is tried.
+    /// Whether these statuses are refusals, such as 401 or 429. An operator can declare that more refusals must not fail a canary trial.
     is_refusal: bool,
 }
 
@@ -98,8 +99,8 @@ impl Evidence {
         add_growth(&mut self.tried, &AnswerCounts::new(), &tried);
     }
 
-    /// Adds a member's response counts from before the canary trial, as a baseline. Earlier trials do not count, or a broken configuration
-    /// change would pass at a later attempt.
+    /// Adds a member's response counts from before the canary trial, as a baseline. It subtracts the responses of earlier trials
+    /// (`in_trials`), because their errors would raise the baseline and let a broken change pass at a later attempt.
     pub(super) fn add_earlier(&mut self, before: &AnswerCounts, in_trials: &AnswerCounts) {
         add_growth(&mut self.earlier, in_trials, before);
     }
@@ -193,8 +194,9 @@ pub(super) fn rise(
     })
 }
 
-/// Describes an endpoint that has left requests unanswered for `waited`, clearly more often than its service used to. `then` has the counts
-/// from that long ago. Any response since counts as one to an earlier request, so the number is never too high.
+/// Describes an endpoint that has left clearly more requests unanswered for `waited` than is usual for its service, if there is one. `then`
+/// has the endpoints' counts from `waited` ago. Any response since then is taken to answer an earlier request, so that unanswered requests
+/// are never overcounted.
 pub(super) fn hang(then: &[WaitingEndpoint], now: &[WaitingEndpoint], waited: Duration) -> Option<String> {
     let bucket = REQUEST_BOUNDS.partition_point(|bound| u128::from(*bound) <= waited.as_nanos()).checked_sub(1)?;
     now.iter().find_map(|now| {

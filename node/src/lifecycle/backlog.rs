@@ -19,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// after the next start.
 const LAST_DELIVERIES: Duration = Duration::from_secs(2);
 
-/// How long a node that had a backlog stays after its last delivery, so that `shoal drain --wait` and the other members learn the counts.
+/// How long a leaving node keeps running after it has delivered its last queued message, so that `shoal drain --wait` and the other members
+/// can read its final message counts.
 const LAST_WORD: Duration = Duration::from_millis(300);
 
 /// The interval at which a node tells the cluster its backlog of queued messages, and the age from which a waiting message counts as

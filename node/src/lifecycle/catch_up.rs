@@ -12,8 +12,8 @@ const RECORDS_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a starting node waits for the contents of configuration changes that it has heard of.
 const DOCUMENTS_WAIT: Duration = Duration::from_secs(5);
 
-/// Marks a node that has yet to catch up with the cluster's state as not ready, and returns the task that ends the wait. Call it after the
-/// cluster has started, and before the node counts as started.
+/// Marks a node that has yet to catch up with the cluster's records, configuration and quotas as not ready. Returns a task that waits for
+/// those and then removes the mark. Call it after the cluster has started, and before the node counts as started.
 pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
     // Without a join token, a new node does not know that there are records. It finds out when its first documents come.
     let is_new = node.status.awaits_configuration() && node.cluster_node.as_ref().is_some_and(|cluster| cluster.expects_peers());

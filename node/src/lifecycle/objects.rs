@@ -10,7 +10,8 @@ use std::{
 
 const RETRY_WAIT: Duration = Duration::from_secs(2);
 
-/// Loads the Kubernetes objects and binds all listeners. No listener accepts before the node has all routes that it can know.
+/// At the node's start, loads the Kubernetes objects and binds all listeners. It binds them last, so that no connection is accepted before
+/// the routes from those objects are in place.
 pub(super) async fn serve_first(objects: &Arc<Objects>, switch: &ConfigurationSwitch) -> Result<(), StartError> {
     objects.load_first().await;
     objects.catch_up(switch.base()).await;

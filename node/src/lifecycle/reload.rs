@@ -38,7 +38,8 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The most checks for whether changed configuration files have stopped changing. After these, the files are read anyway.
 const SETTLE_CHECKS_MAX: usize = 20;
 
-/// How often all files are read again because one of them changed meanwhile. After that they are used as they are.
+/// The most times that the configuration files are read again because one of them changed while they were read. After that, the last result
+/// is used.
 const REREADS_MAX: usize = 3;
 
 type FileStamps = BTreeMap<PathBuf, Option<FileStamp>>;
@@ -60,7 +61,7 @@ pub struct ConfigFiles {
 }
 
 impl ConfigFiles {
-    /// Reads all files. Blocks.
+    /// Reads and parses the configuration file with all files that it refers to. Blocks.
     pub fn load(&self, world: &dyn World) -> LoadResult {
         config::load(&self.path, &DiskSource { disk: world.disk(), environment: self.environment.clone() })
     }
@@ -374,7 +375,7 @@ impl ConfigSource for DiskSource {
     }
 }
 
-/// As [`DiskSource`], but variables, secrets and certificates are taken to be there.
+/// A configuration source like [`DiskSource`], which assumes that environment variables, secrets and certificates exist.
 struct SourceWithoutSecrets(DiskSource);
 
 impl ConfigSource for SourceWithoutSecrets {

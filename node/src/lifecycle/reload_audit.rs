@@ -9,7 +9,8 @@ use data_plane::{
 };
 use std::sync::Arc;
 
-/// What triggered a reload, in place of an operator's name. A reload by the admin API has another entry with the operator's name.
+/// The name that the audit log shows, in place of an operator's, for a reload that a changed file has triggered. A reload through the admin
+/// API gets a separate entry with the operator's name.
 const FILES: &str = "file change";
 const SIGNAL: &str = "SIGHUP";
 const API: &str = "admin API";

@@ -28,7 +28,7 @@ use fnv::FnvHasher;
 use listeners::NewSocket;
 use std::{hash::Hasher, path::Path, sync::Arc, time::SystemTime};
 
-/// What could be made ready of a configuration, part by part, and the problems of the other parts.
+/// The result of preparing a configuration for serving: its snapshot, listeners and admin TLS, each either ready or with its errors.
 pub(crate) struct Preparation {
     pub(crate) snapshot: Result<Snapshot, Vec<StartProblem>>,
     pub(crate) listeners: Vec<Result<Arc<ListenerSettings>, StartProblem>>,
@@ -94,7 +94,7 @@ impl Rollout {
         Ok(())
     }
 
-    /// Closes the newly bound sockets, for a start that does not know its routes yet.
+    /// Closes the newly bound sockets. A starting node does this while it still has to load its routes from Kubernetes objects.
     pub(crate) fn release_sockets(&mut self) {
         self.sockets.clear();
     }

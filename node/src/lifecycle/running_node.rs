@@ -91,14 +91,14 @@ impl RunningNode {
         lines.concat()
     }
 
-    /// Counts a revision that was not applied.
+    /// Counts a rejected configuration in the node's metrics.
     pub fn count_rejected_revision(&self) {
         self.node.telemetry.stats.node.config_rejected.add(1);
     }
 
-    /// Makes a revision live, or changes nothing and returns why.
+    /// Switches the node to this configuration and returns what has changed. After an error, nothing has changed.
     ///
-    /// Connections stay open. Those on a listener that is gone are drained.
+    /// Connections stay open. Those of a listener that the configuration no longer has are drained.
     pub async fn apply(&self, gateway: GatewayConfig) -> Result<ConfigDiff, StartError> {
         self.switch.apply(Arc::new(gateway)).await
     }

@@ -21,7 +21,7 @@ use std::{
 /// The saved texts of a configuration's files.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct SavedConfiguration {
-    /// The file that includes the others.
+    /// The path of the main configuration file, which includes the others.
     pub(crate) main: PathBuf,
     texts: BTreeMap<PathBuf, Arc<str>>,
 }

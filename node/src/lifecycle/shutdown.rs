@@ -38,7 +38,8 @@ impl RunningNode {
         format!("{first}up to {} for requests in flight; {open} open", format_duration(bound))
     }
 
-    /// Announces for `wait` that the node ends, lets requests in flight and the backlog of queues take up to `bound`, and ends.
+    /// Shuts the node down gracefully. It announces the shutdown for `wait`, so that load balancers notice, and then gives requests in
+    /// flight and queued messages up to `bound` to finish.
     ///
     /// Returns how many connections had to be cut off.
     pub async fn drain(mut self, wait: Duration, bound: Duration) -> usize {
@@ -100,8 +101,8 @@ impl RunningNode {
         cut_off
     }
 
-    /// Lets the requests in flight end, and closes the listeners. These stay open meanwhile: a restart begins only after this process has
-    /// ended, so one long stream would otherwise leave all other callers without service.
+    /// Waits up to `bound` for the requests in flight to end, and then closes the listeners. They keep accepting during the wait: a restart
+    /// begins only after this process has ended, so one long stream would otherwise leave all other callers without service.
     async fn finish_requests(&self, bound: Duration) {
         let listeners = &self.node.listeners;
         if listeners.connections.total() == 0 || bound.is_zero() {

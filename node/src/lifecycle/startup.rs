@@ -73,7 +73,7 @@ pub struct StartOptions {
     pub environment: Arc<HashMap<String, String>>,
     /// The client that reads Key Vault secrets for the `World`, and has to keep them current.
     pub key_vault: Option<Arc<KeyVault>>,
-    /// The buttons of the console in `shoal demo`.
+    /// The handler for the web console's buttons that control `shoal demo`. `None` outside the demo.
     pub demo: Option<Arc<dyn DemoControl>>,
     /// The threads for callers' connections.
     pub workers: WorkerSet,
@@ -244,7 +244,8 @@ async fn restore_quotas(node: &Node, first: &Snapshot) {
     node.quotas.resume(&first.gateway.node.name);
 }
 
-/// Stores that the node runs, and reports a previous run whose end was not stored. No start fails after this.
+/// Records on disk that the node is running, and logs an event if its previous run did not end cleanly. It is called once the start can no
+/// longer fail.
 async fn record_run(node: &Node, name: &str) {
     let Some(store) = node.node_store.clone() else { return };
     let wall = node.world.wall_time();

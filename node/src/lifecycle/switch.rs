@@ -92,7 +92,7 @@ impl ConfigurationSwitch {
         self.node.snapshot.load().gateway.without_objects().clone()
     }
 
-    /// Serves the Kubernetes objects as they are now, and returns the whole configuration.
+    /// Makes the node serve its base configuration extended by the current Kubernetes objects, and returns the combined configuration.
     pub(crate) async fn serve_objects(&self, is_first: bool) -> Result<Arc<GatewayConfig>, StartError> {
         let _one_at_a_time = self.turn.lock().await;
         let base = self.base();
@@ -108,7 +108,8 @@ impl ConfigurationSwitch {
         offload(&*self.node.world, move || objects.translate(&base)).await
     }
 
-    /// Prepares a configuration and binds its new sockets: all steps that can fail. A Kubernetes object that fails is left out alone.
+    /// Prepares a configuration and binds its new sockets, which are all the steps that can fail. If a Kubernetes object causes a failure,
+    /// it tries again without that object.
     async fn bound(&self, base: &Arc<GatewayConfig>) -> Result<Rollout, StartError> {
         let node = &self.node;
         let mut attempts = 0;

@@ -66,7 +66,7 @@ pub(super) struct ChangeBatch {
     pub(super) are_all_listed: bool,
 }
 
-/// The result of setting a Kubernetes watch's state: its earlier state, and whether that changes if any watch is failing.
+/// The result of setting a Kubernetes watch's state: its earlier state, and whether the answer to "is any watch failing?" has changed.
 struct WatchTransition {
     earlier: WatchState,
     /// Whether the result of [`Inbox::has_failing_watch`] has changed.
@@ -81,7 +81,8 @@ pub(super) enum WatchState {
     Failing,
     /// The CRD of the watched Kubernetes kind is not installed.
     Undefined,
-    /// The node may not read one of the listed namespaces, as happens once it has been deleted. Only that namespace's objects are lost.
+    /// Kubernetes denies access to the watched namespace, as it does once the namespace has been deleted. Only that namespace's objects are
+    /// lost.
     Forbidden,
 }
 
@@ -173,7 +174,8 @@ impl Watch {
         }
     }
 
-    /// Returns the state of the watch after an error. `None` if it only has to list again.
+    /// Returns the state of a Kubernetes watch after an error. `None` if its resource version is too old, so that it only has to list the
+    /// objects again.
     fn state_after(&self, error: &ApiError, age: Duration) -> Option<WatchState> {
         let may_be_absent = self.kind.is_custom() && (!self.kind.is_core_of_gateway_api() || age >= DEFINITION_DOUBT);
         if error.is_not_found() && may_be_absent {

@@ -28,8 +28,8 @@ const LANES: usize = 8;
 /// The limit on queued writes to the Kubernetes API server. More are planned when fewer than half of these wait, so that few are out of
 /// date when they are sent.
 const WAITING_MAX: usize = 256;
-/// The last position in the order in which nodes take over writing a Kubernetes object's status. Nodes that would come later share it, and
-/// take over together.
+/// The highest rank in the order in which nodes take over writing a Kubernetes object's status. All nodes further back in that order get
+/// this rank, and take over at the same time.
 const RANK_MAX: usize = 3;
 const LOG_PAUSE: Duration = Duration::from_secs(60);
 

@@ -9,8 +9,8 @@ use std::cmp::Ordering;
 /// The most groups (rows of sums) in one page of a usage report.
 pub(super) const GROUPS_MAX: usize = 32_768;
 
-/// The bytes of unsorted usage rows that may be buffered before they are merged into the sorted ones, in addition to a quarter of the size
-/// of all keys.
+/// Unsorted usage rows are buffered until they take more than this many bytes plus a quarter of the size of the sorted keys. Then they are
+/// merged into the sorted rows.
 const WAITING_MIN: usize = 16 << 10;
 
 pub(super) struct GroupSums {

@@ -17,7 +17,8 @@ const START_TAKES: u64 = 2;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct History {
-    /// The time from which the node knows of all usage files, by itself or from a member, in seconds since 1970.
+    /// When the node's usage history begins, in seconds since 1970. The node knows of all usage files from then on, by itself or from a
+    /// member.
     pub began: u64,
     pub doubts: Vec<Doubt>,
 }
@@ -40,7 +41,7 @@ pub(crate) enum DoubtCause {
     /// without any. The first value is when that node started. The second is when the member had started, by its own clock: a node of the
     /// same name whose usage history begins later is a replacement, and knows nothing of those files.
     Unheard(u64, u64),
-    /// The node's clock and that of another member were far apart.
+    /// Usage counts are in doubt because the node's clock and that of another member were far apart.
     Clock,
     /// Usage was turned off at the node.
     Off,
@@ -79,8 +80,8 @@ impl History {
         }
     }
 
-    /// Whether the node with this name and history resolves a doubt about missing usage counts, because it knows of the files of that time
-    /// span. Its clock is `behind` seconds behind that of the node that has the doubt.
+    /// Whether the node with this name and usage history knows of the usage files for the time span of `doubt`, a possible gap in the
+    /// counts, so that the gap can be dismissed. Its clock is `behind` seconds behind that of the node that has recorded the gap.
     fn settles(&self, name: &str, behind: u64, doubt: &Doubt) -> bool {
         let has_begun = match doubt.cause {
             DoubtCause::Restored(made) => self.began <= made,

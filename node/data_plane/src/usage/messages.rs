@@ -57,7 +57,8 @@ pub(super) struct OfferReply {
 }
 
 impl OfferReply {
-    /// Stands for a version in the reply to an offer: the member declines the usage file, which is older than it has room for.
+    /// The version number with which a member declines to keep a copy of an offered usage file, because the file has expired or is older
+    /// than files that the member has removed.
     pub(super) const DECLINED: u64 = u64::MAX;
 }
 
@@ -176,8 +177,8 @@ pub(super) struct ScanReply {
     pub(super) unreadable: Vec<u64>,
 }
 
-/// A cursor in a member's numbered changes to its list of usage files or to the last uses of API keys: how far another member has read
-/// them.
+/// A cursor that says how far one member has read another member's numbered changes. The changes are those of the list of usage files, or
+/// of the times at which API keys were last used.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct ChangePosition {
     /// Identifies one start of the member's process. The sequence numbers of its changes to a replicated map begin again with each start.
@@ -197,8 +198,8 @@ pub(super) struct ChangedValues {
     pub(super) position: ChangePosition,
     #[prost(bool, tag = "3")]
     pub(super) has_more: bool,
-    /// The member's usage history as JSON: since when it knows of all files, and when counts may be missing. Only a reply with the catalog
-    /// has it, and the member's time.
+    /// The member's usage history as JSON: since when it knows of all usage files, and when counts may be missing. This field and `now` are
+    /// set only in a reply with the list of usage files (the catalog).
     #[prost(string, tag = "4")]
     pub(super) history: String,
     #[prost(uint64, tag = "5")]

@@ -58,7 +58,7 @@ pub struct UsageQuery {
     pub(crate) time: Range<u64>,
     /// Set if the query asks for usage before this time, which is no longer kept.
     pub(super) expired_before: Option<u64>,
-    /// Whether `time` covers more than the span between the two dates or times that were asked for.
+    /// Whether the usage report's time span (`time`) is wider than the span between the two dates or times that the query asked for.
     pub(super) is_widened: bool,
     /// The column by which the top rows are chosen, if the usage report is a ranking instead of a page.
     pub(crate) ranked_by: Option<Column>,

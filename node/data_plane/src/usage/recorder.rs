@@ -66,8 +66,8 @@ impl Recorder {
         Self { node, open: Default::default(), counted_until: None, counted_together: 0 }
     }
 
-    /// Writes counts as the next version of the open usage files. The counts belong to the time since the last call, which comes at the end
-    /// of each minute at the latest.
+    /// Appends usage counts to the open usage files, as their next version. The counts belong to the time since the last call, so this has
+    /// to be called at the end of each minute at the latest.
     pub(super) fn record(&mut self, counted: Counted<impl Iterator<Item = PairCounts>>, store: &mut UsageStore, random: impl Fn() -> u64) {
         let Counted { pairs, calls, now, is_last } = counted;
         let at = self.counted_until.replace(now).filter(|before| now.abs_diff(*before) <= MINUTE).unwrap_or(now);
@@ -161,7 +161,8 @@ impl OpenFile {
         rows::append(&mut self.rows, &key, &[calls.count, seconds(calls.last), rows::inverted(seconds(calls.first))]);
     }
 
-    /// Whether the usage file has this row key already, or has room for it. A new key takes that room.
+    /// Whether the usage file already has this row key, or can take it within the size limit `ROOM[kind]`. A new key that fits is counted
+    /// against that limit.
     fn has_room(&mut self, kind: usize, key: &[u8]) -> bool {
         let hash = self.hasher.hash_one(key);
         let (rows, bytes) = &mut self.used[kind];

@@ -51,7 +51,8 @@ pub(crate) struct UsageRow {
     pub(crate) time: Option<u64>,
     /// The row's value for each `Column`.
     pub(crate) numbers: [u64; CLIENT_NUMBERS],
-    /// The sum of latencies in microseconds, and then the buckets. Empty unless the report is by route alone.
+    /// The sum of the requests' latencies in microseconds, followed by the buckets of their latency histogram. Empty unless the usage
+    /// report is grouped by route alone.
     pub(crate) latency: Vec<u64>,
 }
 

@@ -56,7 +56,8 @@ impl TableColumn {
         }
     }
 
-    /// The name of the row's client, route or version, if that is in this column.
+    /// Returns the client, route or API version that this column shows for a row of a usage report. `None` for other columns, or if the row
+    /// has no such name.
     fn name(self, row: &UsageTableRow) -> Option<&str> {
         let name = match self {
             Self::By(Dimension::Client) => &row.client,
@@ -103,8 +104,9 @@ fn csv_cells(row: &UsageTableRow, columns: &[TableColumn]) -> Vec<String> {
     columns.iter().map(|column| column.name(row).map_or_else(|| column.cell(row), |name| as_text(name.into()))).collect()
 }
 
-/// Escapes a name for CSV. An apostrophe keeps spreadsheets from taking a name for a formula, a number, a date or a truth value, and tells
-/// it from shoal's own names. Some split cells at semicolons whatever the quotes say, so what follows one gets an apostrophe, too.
+/// Escapes a name for CSV. A leading apostrophe keeps spreadsheets from reading it as a formula, a number, a date or a boolean, and
+/// distinguishes it from shoal's placeholder names. Some spreadsheets split even quoted cells at semicolons, so an apostrophe is also put
+/// after each semicolon.
 fn as_text(name: String) -> String {
     const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
     let lower = name.to_lowercase();

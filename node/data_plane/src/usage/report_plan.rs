@@ -38,7 +38,8 @@ pub(crate) enum MissingUsage {
         node: Arc<str>,
         why: String,
     },
-    /// No member that answers has a usage file of the day or hour that starts at `begins`, or none has that file's later counts.
+    /// Usage counts are lost: no member that answers has a certain known usage file, or its latest versions. The file is for the day or
+    /// hour that starts at `begins`.
     Lost {
         begins: u64,
     },
@@ -56,7 +57,8 @@ pub(super) struct ReportPlan {
     pub(super) missing: Vec<MissingUsage>,
 }
 
-/// Returns the gaps in a usage report: known usage files that the members' lists lack, and reasons to doubt the members' times.
+/// Returns the reasons why a usage report may lack counts: known usage files that no member lists, the gaps and unreadable directories that
+/// members report, and clocks that are far apart.
 pub(super) fn doubts(asked: &List, lists: &[(Arc<str>, ListReply)], known: &[KnownFile], now: u64) -> Vec<MissingUsage> {
     let mut missing = Vec::new();
     let mut held = BTreeMap::<u64, u64>::new();

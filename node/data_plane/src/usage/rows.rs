@@ -12,8 +12,8 @@ pub(super) const CLIENTS: u8 = b'c';
 /// The key prefix of the usage rows by route, and also by minute in a file with counts for each minute. After the columns of `CLIENTS` come
 /// the sum of latencies in microseconds, and their histogram buckets.
 pub(super) const ROUTES: u8 = b'r';
-/// The table of rows by API, version and caller. The numbers are the calls, the last one in seconds since 1970, and the first one as
-/// [`inverted`] seconds.
+/// The key prefix of the usage rows by API, version and caller. Their columns are the number of calls, the time of the last call in seconds
+/// since 1970, and the time of the first call as [`inverted`] seconds.
 pub(super) const VERSIONS: u8 = b'v';
 
 pub(super) const CLIENT_NUMBERS: usize = 6;

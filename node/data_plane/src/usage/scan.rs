@@ -69,7 +69,7 @@ fn is_in_order(scan: &Scan) -> bool {
     scan.table as u8 == VERSIONS || Dimension::Client.is_in(scan.by)
 }
 
-/// Returns the table of a row's key, and the key's first string.
+/// Splits a usage row's key into the leading byte that names its table, and the first string after that byte.
 fn first_text(key: &[u8]) -> Option<(u8, &[u8])> {
     key.split_first().map(|(table, texts)| (*table, rows::split(texts).0))
 }

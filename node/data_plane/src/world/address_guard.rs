@@ -39,7 +39,7 @@ impl AddressGuard {
         self.check(|allowances, document| allowances.check_address(document, address))
     }
 
-    /// Checks that a connection to a host is allowed, if a proxy resolves its name.
+    /// Checks that a connection to a host name is allowed. It is for connections through a proxy, where the proxy resolves the name.
     pub(crate) fn check_host(&self, host: &str, port: u16) -> io::Result<()> {
         self.check(|allowances, document| allowances.check_host(document, host, port))
     }
@@ -73,7 +73,7 @@ impl AddressGuard {
     }
 }
 
-/// A placeholder name of a configuration document, which matches only the address allowances that apply to all documents.
+/// A document name that no configuration document has. With it, a connection may go only to addresses that all documents may connect to.
 const ANY_DOCUMENT: &str = "";
 
 /// Returns the configuration document that defines a part such as a service or a queue, or `None` if the node's own file does. A part that

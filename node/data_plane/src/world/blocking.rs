@@ -101,8 +101,8 @@ impl SerialThread {
     }
 }
 
-/// Returns a job that runs `work` unless another such job has. The lock is held meanwhile, so that the second does not end before the
-/// first.
+/// Returns a job that runs `work`, unless another job made from the same `work` has already taken it. The lock is held while `work` runs,
+/// so that neither job ends before the work is done.
 fn unless_taken(work: Arc<Mutex<Option<BlockingJob>>>) -> impl FnOnce() + Send {
     move || {
         let mut left = lock(&work);

@@ -11,7 +11,7 @@ const FIRST_DESCRIPTOR: usize = 3;
 #[derive(Default)]
 pub struct InheritedSockets {
     sockets: Vec<(SocketAddr, Socket)>,
-    /// The descriptors that are no TCP sockets.
+    /// The inherited file descriptors that are not TCP sockets.
     unusable: Vec<usize>,
 }
 

@@ -43,11 +43,11 @@ const DATAGRAM_MAX: usize = 4096;
 /// The maximum number of aliases that are followed in one response.
 const ALIASES_MAX: usize = 16;
 
-/// The DNS servers that the live revision names. If it names none, those of the system are used.
+/// The DNS servers that the served configuration names. If it names none, those of the system are used.
 #[derive(Clone, Default)]
 pub struct NameServers {
     servers: Arc<ArcSwap<Vec<SocketAddr>>>,
-    /// Decides which of the addresses that are found may be connected to.
+    /// Decides which of the addresses that DNS returns may be connected to.
     pub guard: AddressGuard,
 }
 
@@ -166,10 +166,10 @@ async fn ask_all(
     failed(silent)
 }
 
-/// A response over UDP.
+/// A DNS response that has arrived over UDP.
 enum Datagram {
     Whole(Message),
-    /// The response was truncated.
+    /// The DNS response was truncated, so the query has to be repeated over TCP.
     Truncated,
 }
 

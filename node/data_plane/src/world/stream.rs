@@ -19,8 +19,8 @@ use tokio::{
 /// Buffers of up to so many bytes together are copied into one before they are written, because `writev` costs more than copying them.
 const JOIN_MAX: usize = 4096;
 
-/// The bytes written without an answer after which the other end's receive buffer may be full. It then gets the time that its route allows,
-/// and the kernel's timeout for unacknowledged data is lifted until a small write follows an answer.
+/// After this many bytes are written to a socket without a read from it, the peer's receive buffer may be full. `TCP_USER_TIMEOUT` is then
+/// turned off, so that the peer gets the time that its route allows. The next small write after a read turns it on again.
 const UNANSWERED_MAX: usize = 32 * 1024;
 
 pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin + Sized {
@@ -53,12 +53,13 @@ pub(super) struct RealStream<S> {
     socket: Option<S>,
     /// The worker whose runtime has registered the socket.
     worker: Option<WorkerId>,
-    /// Whether the next read moves the socket to its worker. Other reads do not: a pool reads to learn what the last runtime has seen, and
-    /// a new one has seen nothing yet.
+    /// Whether the next read moves the socket to the reading worker's runtime, as only the first read of an accepted socket does. A
+    /// connection pool reads to learn of events that the previous runtime has seen, and a new runtime would have seen none yet.
     moves_at_read: bool,
     /// The number of bytes written to the socket since the last read from it.
     unanswered: usize,
-    /// Whether the limit for unacknowledged data holds now. `None` for an accepted socket, which never has it.
+    /// Whether the socket's timeout for unacknowledged data (`TCP_USER_TIMEOUT`) is turned on now. `None` for an accepted socket, which
+    /// never has that timeout.
     is_limited: Option<bool>,
 }
 
@@ -103,7 +104,7 @@ impl<S: Socket> RealStream<S> {
         }
     }
 
-    /// Moves the socket to this worker's runtime. Threads that are not workers use it where it is.
+    /// Moves the socket to the runtime of the current worker thread. On a thread that is not a worker, it stays with its previous runtime.
     #[cold]
     fn move_here(&mut self, cx: &Context<'_>) -> io::Result<()> {
         if own_worker().is_some()

@@ -60,7 +60,8 @@ const NO_SYN: [socket2::SockFilter; 5] = {
     ]
 };
 
-/// Limits the unsent bytes in the kernel to `UNSENT_MAX`, on Linux. Without the option, slow readers only seem to stall.
+/// Limits a socket's unsent bytes in the kernel to `UNSENT_MAX`, with Linux's `TCP_NOTSENT_LOWAT`. Failing to set the option is ignored:
+/// the only effect is that slow readers seem to stall.
 fn limit_unsent(
     #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has the option"))] socket: &socket2::Socket,
 ) {

@@ -10,7 +10,7 @@ use tokio::{
     sync::oneshot,
 };
 
-/// The number of workers for each background thread.
+/// The process starts one background thread for every this many worker threads, rounded up.
 const WORKERS_FOR_BACKGROUND: usize = 4;
 
 /// How long an idle thread of the blocking pool lives. The allocator keeps partly used pages for each thread until the thread exits. With

@@ -16,7 +16,7 @@ use tokio::{runtime::Handle, task::JoinHandle};
 
 thread_local!(static OWN: Cell<Option<WorkerId>> = const { Cell::new(None) });
 
-/// Tells a worker from all others of the process.
+/// Identifies a worker thread within the process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct WorkerId(NonZeroUsize);
 

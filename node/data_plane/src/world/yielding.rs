@@ -7,8 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long blocking work keeps yielding. On a busy core each yield loses a whole turn, so work then goes on without yields and does not
-/// fall behind.
+/// How long a piece of blocking background work keeps yielding its CPU core to worker threads. On a busy core each yield costs a whole time
+/// slice, so after this time the work stops yielding in order not to fall behind.
 const YIELDING_MAX: Duration = Duration::from_millis(250);
 
 /// How long blocking background work runs between two yields of its CPU core.
@@ -36,7 +36,8 @@ pub(crate) fn run(work: impl FnOnce()) {
     YIELDS.set(None);
 }
 
-/// Marks up to a microsecond of blocking work, and yields the CPU core if that is due. It yields only within [`run`].
+/// Yields the CPU core to worker threads if a yield is due. Blocking work calls it after each step of up to a microsecond. It yields only
+/// within [`run`].
 #[inline]
 pub(crate) fn step() {
     if STEP.replace(STEP.get().wrapping_add(1)).is_multiple_of(STEPS) {

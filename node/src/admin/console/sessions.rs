@@ -12,7 +12,7 @@ use std::{
 /// How long a session lasts.
 const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
-/// The most sessions, and the most one-time codes, that are kept. Those that expire first make room for new ones.
+/// The most web console sessions, and the most one-time sign-in codes, that are kept. Those that expire first make room for new ones.
 const REMEMBERED_MAX: usize = 1_000;
 
 /// The console's sessions and one-time codes. They are kept in memory only, and lost at a restart.

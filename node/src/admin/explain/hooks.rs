@@ -40,7 +40,7 @@ pub(super) struct ExplainHooks<'a> {
     pub(super) now: Instant,
     pub(super) certificate: Option<ShownCertificate>,
     pub(super) body: Option<&'a [u8]>,
-    /// Zeros in place of a real request id.
+    /// The request id of the request that `shoal explain` describes: all zeros, because it is not a real request.
     pub(super) request_id: RequestId,
     pub(super) trace: DecisionTrace,
 }
@@ -200,7 +200,7 @@ impl AdmitHooks for ExplainHooks<'_> {
         });
     }
 
-    /// Never returns, which ends the request's admission here: `shoal explain` does not call authentication providers.
+    /// Never completes, because `shoal explain` does not call authentication providers. The explanation of the request stops at this step.
     async fn ask_providers(
         &mut self,
         _: PendingIdentity,

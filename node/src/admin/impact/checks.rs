@@ -67,8 +67,8 @@ impl Schemas {
 }
 
 impl Checked {
-    /// Names the schema rules that cannot be decided from a sampled request, and that it may break even if it meets all such rules of
-    /// `other`.
+    /// Names the schema rules of this check that cannot be decided from the sampled request, except those that follow from an undecided
+    /// rule of the check `other`.
     pub(super) fn open_beyond(&self, other: &Self) -> Vec<String> {
         let new = self.open.iter().filter(|rule| !other.open.iter().any(|met| rule.follows_from(met)));
         let mut names: Vec<String> = new.map(rule_text).collect();

@@ -112,8 +112,8 @@ impl Comparison<'_> {
         judged.routes.push((route, at_route));
     }
 
-    /// Adds the findings of parameter and body validation. Refusals by schemas do not count as expected new statuses, so a trial rollout
-    /// still reverts a change that makes many requests invalid.
+    /// Adds to `judged` how parameter and body validation treats the sampled request before and after the change. Refusals by schemas do
+    /// not count as expected new statuses, so a canary trial still fails a change that makes many requests invalid.
     fn add_checks(&self, judged: &mut JudgedRequest) {
         let routes = self.before.steps.route.as_ref().zip(self.after.steps.route.as_ref());
         let (None, Some(route)) = (routes.filter(|(old, new)| old.is_copy_of(new)), &self.after.steps.route) else { return };
@@ -157,7 +157,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// Whether the route's request validation may see another content type or encoding than the sampled request has.
+    /// Whether the route's request validation may see another `Content-Type` or `Content-Encoding` than the sampled request shows, because
+    /// the header was redacted from the sample or the route sets it.
     fn may_change_first(&self, route: &Route) -> bool {
         let is_unknown = |name| self.request.headers.hides(name) || route.request.headers.set.iter().any(|(set, _)| set == name);
         [header::CONTENT_TYPE, header::CONTENT_ENCODING].iter().any(is_unknown)
@@ -267,7 +268,7 @@ impl Comparison<'_> {
         Some(OpenQuestion(format!("provider `{}` {why}, and credentials are not kept", provider.name), statuses))
     }
 
-    /// Whether the caller is accepted under both configurations or under none, whatever its credential was.
+    /// Whether the served and the proposed configuration authenticate and authorise the sampled request alike, whatever its credential was.
     fn has_same_auth(&self) -> bool {
         let (Some(old), Some(new)) = (&self.before.steps.route, &self.after.steps.route) else { return false };
         let is_same = |(before, after): (&Arc<AuthProvider>, &Arc<AuthProvider>)| {

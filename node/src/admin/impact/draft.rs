@@ -49,8 +49,8 @@ impl PreparedDraft {
     }
 }
 
-/// Whether a provider's key or password file has changed. Decides as a reload does, which keeps a verifier only if its file has the same
-/// content.
+/// Whether the key or password file of an authentication provider has changed. It uses the same test as a reload, which keeps the
+/// provider's verifier only if the file has the same content.
 fn has_new_file(served: &LiveProvider, draft: &GatewayConfig, shared: &SharedState<'_>, read: ReadFile<'_>) -> bool {
     let Some(same) = draft.providers.iter().find(|provider| provider.method == served.provider.method) else { return false };
     let read = &|path: &Path| draft.kept_file(&same.place, path).unwrap_or_else(|| read(path));

@@ -60,7 +60,7 @@ pub(super) struct Replayer<'a> {
 pub(super) struct Replay {
     pub(super) outcome: Outcome,
     pub(super) steps: ReplaySteps,
-    /// The checks that the request would face. `None` unless its route checks parameters or bodies.
+    /// The validation that the replayed request would have to pass. `None` unless its route validates parameters or bodies.
     pub(super) checks: Option<ForeseenChecks>,
 }
 
@@ -69,7 +69,7 @@ pub(super) enum Outcome {
         service: Arc<ServiceConfig>,
         target: PathAndQuery,
     },
-    /// A fixed response, a redirect, or the answer to a preflight.
+    /// The gateway answers the request itself: with a fixed response, a redirect, or the response to a CORS preflight.
     Answer {
         status: u16,
         location: Option<HeaderValue>,
@@ -80,7 +80,7 @@ pub(super) enum Outcome {
 
 #[derive(Default)]
 pub(super) struct ReplaySteps {
-    /// The request's host, normalised like its path. Both are empty if the head was refused.
+    /// The normalised host of the replayed request. It is empty, as is `path`, if the request head was refused.
     pub(super) host: String,
     pub(super) path: String,
     pub(super) route: Option<Arc<Route>>,
@@ -94,7 +94,7 @@ pub(super) struct ReplaySteps {
     pub(super) is_caller_assumed: bool,
     /// The CEL conditions that read a request value that was not sampled, each with that value's name. They are assumed to be true.
     pub(super) open_conditions: Vec<(Arc<Expression>, String)>,
-    /// The condition that has refused the request, and why it has failed, if it has.
+    /// The CEL condition that has refused the replayed request, with the error if the condition could not be evaluated.
     pub(super) refusing_condition: Option<(Arc<Expression>, Option<String>)>,
     /// The limits that count the request.
     pub(super) limits: Vec<LimitName>,
@@ -181,7 +181,8 @@ impl Outcome {
         }
     }
 
-    /// Returns the response status, if the configuration decides it.
+    /// Returns the status of the replayed request's response if the gateway refuses the request or gives a configured answer. `None` if the
+    /// request is forwarded, or is for a built-in page such as a login page.
     pub(super) fn status(&self) -> Option<u16> {
         match self {
             Self::Answer { status, .. } => Some(*status),
@@ -292,7 +293,8 @@ impl AdmitHooks for ReplayHooks<'_> {
         PlaceVerdict::Free
     }
 
-    /// Leaves the limits to [`Self::take_remotely`], which lets every request pass.
+    /// Records which limits count the replayed request, but takes no tokens. Returning `None` leaves the decision to
+    /// [`Self::take_remotely`], which lets every request pass.
     fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
         self.steps.limits.extend(checks.iter().map(|check| check.policy.name().clone()));
         None
@@ -354,7 +356,8 @@ fn may_find_credential(provider: &AuthProvider, request: &SampledRequest) -> boo
         || (provider.cookie.is_some() && request.headers.contains(&header::COOKIE))
 }
 
-/// The routes that a sampled request does not match because a value was not recorded with it, best match first.
+/// Collects the routes that a sampled request fails to match because their conditions need a value that was not recorded in the sample,
+/// best match first.
 struct HiddenConditions<'a> {
     request: &'a SampledRequest,
     routes: Vec<(Arc<Route>, String)>,

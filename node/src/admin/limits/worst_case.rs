@@ -62,8 +62,8 @@ impl ClusterSize {
         }
     }
 
-    /// Computes the worst case of a concurrency limit. Each group of nodes that reach each other admits the limit, and one more for each
-    /// node but one.
+    /// Computes the most requests that a concurrency limit admits at once, with and without network partitions. Each group of nodes that
+    /// reach each other admits the limit, plus one request for each node of the group after the first.
     fn worst_case_at_once(self, places: u64, scope: LimitScope) -> LimitWorstCase {
         let Self { nodes, regions } = self;
         let in_groups = |groups: u64| {

@@ -20,7 +20,7 @@ const FAILURES_MIN: u64 = 5;
 /// The number of recent failed logins that counts as a problem. It is low because logins are rare.
 const FAILED_LOGINS_MIN: u64 = 2;
 
-/// For so long after a refusal, a limit counts as refusing.
+/// For this long after its last refusal, a limit is reported among the node's problems as refusing requests.
 const LIMITED_FOR: Duration = Duration::from_secs(10);
 
 pub(super) type Tallies = [(Symptom, String, Tally)];

@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 /// nothing.
 const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(45);
 
-/// An endpoint is slow if it has had so many slow requests lately, and takes so many times as long as the fastest of its service.
+/// An endpoint is reported as slow if it has had at least this many slow requests lately, and its latency is at least `SLOWER_BY` times
+/// that of the fastest other endpoint of its service.
 const SLOW_REQUESTS_MIN: u64 = 3;
 const SLOWER_BY: u32 = 10;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(super) struct ActorWatch {
-    /// The total restart count of all actors at the last check. While it stays the same, single actors are not checked.
+    /// The total restart count of all actors at the last check. While it stays the same, the counts of individual actors are not compared.
     total: u64,
     /// The restart count of each actor that was ever restarted.
     restarts: BTreeMap<ActorPath, u64>,

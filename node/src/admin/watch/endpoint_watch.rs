@@ -32,7 +32,8 @@ pub(super) enum EndpointChange {
 }
 
 impl EndpointWatch {
-    /// Returns the change to report for an endpoint, if any. `since` is when the endpoint got this health verdict.
+    /// Takes an endpoint's current health verdict, and returns the event to report, if any: that the endpoint is out of load balancing, or
+    /// that it is back. `since` is when the endpoint got this verdict.
     pub(super) fn update(
         &mut self,
         service: &ServiceName,
@@ -64,8 +65,8 @@ impl EndpointWatch {
         })
     }
 
-    /// Ends a round of checks. Call this after all endpoints were updated. Those that are gone from the configuration or from DNS are
-    /// forgotten.
+    /// Ends a round of health checks; call it after `update` for all endpoints. It forgets the outages of endpoints that were not updated,
+    /// which are gone from the configuration or from DNS.
     pub(super) fn end_round(&mut self) {
         let round = self.round;
         self.outages.retain(|_, outage| outage.round == round);
@@ -79,7 +80,8 @@ mod tests {
     use super::*;
     use EndpointVerdict::{Draining, Ejected, HalfOpen, Healthy, Open, Unhealthy};
 
-    /// Each verdict lasts one second. `None` stands for an endpoint that is not there.
+    /// Gives an `EndpointWatch` one health verdict per second, and asserts which changes it reports in which second. `None` stands for an
+    /// endpoint that does not exist in that second.
     fn check(verdicts: &[Option<EndpointVerdict>], expected: &[(usize, EndpointChange)]) {
         let (mut watch, start) = (EndpointWatch::default(), Instant::now());
         let (service, endpoint) = (ServiceName::new("shop"), Arc::from("10.0.0.1:80"));

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-/// Time between two checks, by which a pause may be longer than reported.
+/// The time between two checks for pauses of the node's process. A pause may have been up to this much longer than reported.
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);
 
 /// The shortest pause of the node's process that is reported. A busy machine has shorter ones, and they make no member count as gone.

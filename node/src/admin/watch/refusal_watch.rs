@@ -64,7 +64,8 @@ impl RefusalWatch {
         }
     }
 
-    /// Ends a round of checks. Call this after all limits were updated. Those that the configuration has no more are forgotten.
+    /// Ends a round of checks for refusals; call it after `update` for all limits. It forgets the limits that were not updated, which the
+    /// configuration no longer has.
     pub(super) fn end_round(&mut self) {
         let round = self.round;
         self.limits.retain(|_, refusals| refusals.round == round);

@@ -16,18 +16,19 @@ const SETTLED: Duration = Duration::from_secs(10);
 /// The most "A does not see B" pairs of members that an event names. Further ones are only counted.
 const PAIRS_MAX: usize = 5;
 
-/// A member, and another one that it does not see although this node does.
+/// The names of two members: the first does not see the second as alive, although this node does.
 pub(super) type UnseenMember = (Arc<str>, Arc<str>);
 
 #[derive(Default)]
 pub(super) struct ViewWatch {
     is_reported: bool,
-    /// Since when the members' views of the cluster have differed although agreement was last reported, or the reverse.
+    /// Since when the current state (whether the members' views of the cluster agree) has differed from the state that was last reported.
     changed: Option<Instant>,
 }
 
 impl ViewWatch {
-    /// Returns whether the nodes' views of the cluster's membership differ, once that has changed and settled. Otherwise returns `None`.
+    /// Takes whether the nodes' views of the cluster's membership differ now. Returns that value once it has contradicted the last report
+    /// for `SETTLED`, so that it should be reported, and otherwise `None`.
     pub(super) fn update(&mut self, differ: bool, now: Instant) -> Option<bool> {
         if differ == self.is_reported {
             self.changed = None;
@@ -42,7 +43,7 @@ impl ViewWatch {
     }
 }
 
-/// Where the published views of this region's live members differ from the view of this node.
+/// Returns the pairs of live members in which the first, a member of this region, has published that it does not see the second.
 pub(super) fn unseen_members(view: &ClusterView) -> Vec<UnseenMember> {
     let matrix = VisibilityMatrix::of(view);
     let is_alive = |name: &Arc<str>| view.members.get(name).is_some_and(Member::is_alive);

@@ -81,7 +81,7 @@ pub(super) fn actor_text(InspectedActor { actor, inside, told_last }: &Inspected
     out
 }
 
-/// Formats the starts of an actor, the latest last.
+/// Formats an actor's history: one line for each time that it was started, with how long it ran and how it ended, the latest last.
 pub(super) fn history_text(history: &ActorHistory) -> String {
     let mut out = format!("{}  {}\n", history.id, history.kind);
     if history.lives.is_empty() {

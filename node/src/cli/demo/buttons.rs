@@ -9,7 +9,8 @@ use tokio::sync::{Mutex, mpsc};
 
 const COMMANDS: [&str; 5] = ["partition", "flood", "spike", "calm", "heal"];
 
-/// The most commands that wait while another one is running. Further ones are dropped, since they would only repeat these.
+/// The most commands from the demo's console buttons that are queued while another one is running. Further ones are dropped, since they
+/// would only repeat the queued ones.
 const WAITING_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -17,11 +18,11 @@ pub(super) struct DemoButtons {
     network: Arc<DemoNetwork>,
     send: mpsc::Sender<&'static str>,
     receive: Mutex<mpsc::Receiver<&'static str>>,
-    /// Counts the demo's running floods of requests to a rate-limited route: each holds a clone.
+    /// Its reference count tells whether the demo is sending a flood of requests to a rate-limited route: each running flood holds a clone.
     floods: Arc<()>,
     /// The response counts of the demo's floods of requests, by region.
     flooded: [Arc<StatusCounts>; REGIONS.len()],
-    /// Counts the demo's running traffic spikes: each holds a clone.
+    /// Its reference count tells whether the demo is sending a traffic spike: each running spike holds a clone.
     spikes: Arc<()>,
     /// The response counts of the demo's traffic spikes, by route.
     spiked: [Arc<StatusCounts>; SPIKE_ROUTES.len()],
@@ -41,7 +42,7 @@ impl DemoButtons {
         }
     }
 
-    /// Waits until a button is pressed, and returns its command.
+    /// Waits until one of the demo's buttons in the web console is pressed, and returns the button's command.
     pub(super) async fn pressed(&self) -> &'static str {
         let command = self.receive.lock().await.recv().await;
         command.expect("the sender is here")
@@ -54,7 +55,8 @@ impl DemoButtons {
         (self.flooded[place].clone(), self.floods.clone())
     }
 
-    /// Returns the response counters of a spike, one for each route. The spike is shown as running until the second value is dropped.
+    /// Returns the response counters for the demo's traffic spike, one for each route. The web console shows the spike as running until the
+    /// second value is dropped.
     pub(super) fn begin_spike(&self) -> ([Arc<StatusCounts>; SPIKE_ROUTES.len()], Arc<()>) {
         (self.spiked.clone(), self.spikes.clone())
     }

@@ -104,7 +104,7 @@ pub(super) async fn send_command(wish: &DemoCommand, context: &CliContext, termi
     Ok(if done { Exit::Ok } else { Exit::Failed })
 }
 
-/// Listens on the usual port, or on any free one.
+/// Opens the demo's listener for commands at `CONTROL`, or on any free loopback port if that address is taken.
 pub(super) async fn listen(world: &dyn World) -> io::Result<Box<dyn Listener>> {
     match world.listen(CONTROL).await {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => world.listen((Ipv4Addr::LOCALHOST, 0).into()).await,
@@ -112,7 +112,7 @@ pub(super) async fn listen(world: &dyn World) -> io::Result<Box<dyn Listener>> {
     }
 }
 
-/// Runs commands one after the other, for as long as it is polled.
+/// Runs the demo's commands, from its control port and from the web console's buttons, one after the other. It never returns.
 pub(super) async fn run_commands(world: &Arc<dyn World>, listener: &mut Box<dyn Listener>, nodes: &mut DemoCluster) {
     let mut load = ExtraLoad::default();
     let buttons = nodes.buttons.clone();
@@ -144,7 +144,7 @@ struct ExtraLoad {
 struct LoadTasks(Vec<JoinHandle<()>>);
 
 impl LoadTasks {
-    /// Aborts the tasks. Returns whether any was still running.
+    /// Aborts the tasks that generate the demo's extra load. Returns whether any was still running.
     fn end(&mut self) -> bool {
         self.0.drain(..).fold(false, |ended, task| {
             let running = !task.is_finished();

@@ -20,17 +20,18 @@ use tokio::{
 /// The delay from one region to the other.
 pub(super) const LATENCY: Duration = Duration::from_millis(40);
 
-/// The connect timeout while the regions are cut off.
+/// How long a connection attempt between the demo's regions takes to fail while they are partitioned.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Bytes per chunk, and chunks in transit in one direction. This is much more than a link between nodes needs.
+/// The most bytes in one chunk of data on the demo's simulated network. `CHUNKS_MAX` chunks may be in transit in one direction, which is
+/// much more than a link between nodes needs.
 const CHUNK_MAX: usize = 16 << 10;
 const CHUNKS_MAX: usize = 256;
 
 /// The network that all nodes of the demo share.
 #[derive(Debug)]
 pub(super) struct DemoNetwork {
-    /// The region of each peer address.
+    /// The region of each demo node, by the address at which other nodes reach it.
     regions: Mutex<BTreeMap<SocketAddr, &'static str>>,
     open: watch::Sender<bool>,
 }
@@ -122,7 +123,7 @@ impl World for RegionWorld {
     }
 }
 
-/// Copies one direction of a connection with the delay, until either end closes.
+/// Copies one direction of a connection between the demo's regions, delayed by `LATENCY`, until either end closes.
 async fn copy_delayed(
     world: Arc<dyn World>,
     mut from: impl AsyncRead + Unpin + Send + 'static,

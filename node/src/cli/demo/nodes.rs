@@ -37,7 +37,7 @@ const SERVED_MAX: Duration = Duration::from_secs(10);
 /// How often the demo's start checks whether all nodes serve the configuration documents.
 const SERVED_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long a kill waits for the node's threads.
+/// How long the demo waits for a node's threads to end when it kills that node.
 const ENDED_MAX: Duration = Duration::from_secs(10);
 
 /// The name of the environment variable with the admin token of all nodes.
@@ -106,7 +106,8 @@ impl DemoCluster {
         Ok(nodes)
     }
 
-    /// Starts the other nodes with a copy of the first node's documents, because nodes take seconds to find each other.
+    /// Starts the demo's remaining nodes. They get a copy of the first node's configuration documents, because nodes take seconds to find
+    /// each other.
     pub(super) async fn start_others(&mut self) -> Result<(), StartError> {
         let (disk, folder) = (self.world.disk(), self.folder.clone());
         // Without the copy they get the documents from the first node.
@@ -182,7 +183,7 @@ impl DemoCluster {
         loaded.gateway.expect("the demo's configuration has no errors")
     }
 
-    /// Ends a node without a drain. Returns false if it is not running.
+    /// Ends a demo node at once, without a drain. Returns false if it is not running.
     pub(super) async fn kill(&mut self, name: &str) -> bool {
         let Some((running, threads)) = self.nodes.iter_mut().find(|seat| seat.name == name).and_then(|seat| seat.node.take()) else {
             return false;

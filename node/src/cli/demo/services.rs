@@ -38,15 +38,15 @@ pub(super) enum DemoService {
     Catalog(u8),
     /// The next version of the demo's catalog service, whose responses have the item as a number.
     CatalogNext,
-    /// One of two versions of the orders service.
+    /// One of the two versions of the demo's orders service.
     Orders(u8),
     /// The demo's search service, which responds with the number of requests that it has received.
     Search,
-    /// Returns the request that it got, as text.
+    /// The demo's echo service, which responds with the request that it has received, as text.
     Echo,
-    /// Server-sent events, one per second.
+    /// A demo service that sends one server-sent event per second.
     Ticks,
-    /// A service that works on few requests at once, and queues the others.
+    /// The demo's `shop` service, which works on only a few requests at once and queues the others.
     Shop,
 }
 
@@ -76,7 +76,7 @@ impl DemoService {
         }
     }
 
-    /// Serves on a port that the system chooses.
+    /// Starts this demo service on a free loopback port, and returns its address.
     pub(super) async fn start(self, world: &dyn World) -> io::Result<SocketAddr> {
         let listener = world.listen((Ipv4Addr::LOCALHOST, 0).into()).await?;
         let address = listener.address();
@@ -150,7 +150,7 @@ fn labelled(content_type: &'static str, answer: DemoBody) -> Response<DemoBody> 
     response
 }
 
-/// A fixed body, or an endless stream of events.
+/// The body of a demo service's response: fixed bytes, or an endless stream of server-sent events.
 enum DemoBody {
     Whole(Option<Bytes>),
     Ticks { interval: Interval, sent: u64 },

@@ -9,18 +9,18 @@ use hyper::client::conn::http1::SendRequest;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
-/// The requests per second of a spike, and how long it lasts.
+/// The requests per second of the traffic spike with which the demo overloads its `shop` service. `SPIKE_FOR` is how long the spike lasts.
 pub(super) const SPIKE: u32 = 300;
 pub(super) const SPIKE_FOR: Duration = Duration::from_secs(60);
 
 /// The routes that the demo's traffic spike calls: a critical one and a less important one.
 pub(super) const SPIKE_ROUTES: [&str; 2] = ["checkout", "browse"];
 
-/// The most requests of a spike that wait for their response. Further ones are not sent.
+/// The most requests that the demo's load generator has in flight during a traffic spike. Further ones are not sent.
 const IN_FLIGHT_MAX: usize = 500;
 
-/// Sends requests to the gateways in turn, for as long as it is polled. None waits for an earlier one, because callers that slow down with
-/// a service do not overload it. `responses` counts for each of [`SPIKE_ROUTES`].
+/// Sends the demo's traffic spike to the gateways in turn, until the future is dropped. No request waits for an earlier one, because
+/// callers that slow down with a service do not overload it. `responses` has the status counters for each of [`SPIKE_ROUTES`].
 pub(super) async fn send_spike(world: Arc<dyn World>, gateways: Vec<SocketAddr>, responses: [Arc<StatusCounts>; 2]) {
     let mut interval = tokio::time::interval(Duration::from_secs(1) / SPIKE);
     let (mut idle, mut in_flight) = (Vec::new(), JoinSet::new());
@@ -37,7 +37,7 @@ pub(super) async fn send_spike(world: Arc<dyn World>, gateways: Vec<SocketAddr>,
     }
 }
 
-/// Sends one request of a spike and counts its response. Returns the connection if it can take another request.
+/// Sends one request of the demo's traffic spike and counts its response. Returns the connection if it can take another request.
 async fn send_one(
     world: Arc<dyn World>,
     gateway: SocketAddr,

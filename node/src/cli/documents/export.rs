@@ -22,7 +22,7 @@ const INDEX_HEAD: &str = "# The documents that `shoal apply` takes from this fol
 /// The file that lists each file written by the last export, in the format of `sha256sum`.
 const WRITTEN: &str = ".shoal-export";
 
-/// How often the documents are read again if they change meanwhile.
+/// The most attempts of `shoal config export` to read all configuration documents. It starts again if they change while it reads them.
 const READS_MAX: usize = 5;
 
 #[derive(clap::Args, Debug)]
@@ -157,7 +157,8 @@ fn unapplied_edits(folder: &Path, Served { index, files }: &Served, unedited: &B
     edited.map(|(path, _)| folder.join(path).display().to_string()).chain(pending).collect()
 }
 
-/// The export directory as it will be after the export. Records which of its other files are read.
+/// A view of the directory as it will be after `shoal config export`. It records reads of files that are not part of the export, because an
+/// exported document must not include those.
 struct FolderAfter<'a> {
     folder: &'a Path,
     files: &'a BTreeMap<PathBuf, Arc<[u8]>>,

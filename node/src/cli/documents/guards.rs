@@ -14,8 +14,8 @@ pub(super) struct Guards<'a> {
 }
 
 impl Guards<'_> {
-    /// Fails if a document is not at the expected revision, or with `stops_if_harmful` if the dry run shows harm. A change that is served
-    /// already passes, so that a pipeline can run again.
+    /// Checks the dry run of a configuration change. Fails if a document is not at the expected revision or, with `stops_if_harmful`, if
+    /// the predicted effect is harmful. A change that is served already passes, so that a deployment pipeline can run again.
     pub(super) fn check(self, draft: &ChangeReport) -> Result<(), CliError> {
         if draft.same {
             return Ok(());

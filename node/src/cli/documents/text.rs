@@ -10,7 +10,7 @@ use api::documents::{
 };
 use std::{fmt::Write, sync::Arc};
 
-/// The most names of one kind that are listed in a line.
+/// The most names in one comma-separated list of the output about configuration documents. Further ones are only counted.
 const NAMED_MAX: usize = 8;
 
 fn or_dash(value: Option<impl ToString>) -> String {

@@ -15,7 +15,8 @@ pub(in crate::cli) struct MissingMembersArgs {
 }
 
 impl MissingMembersArgs {
-    /// Prints which members do not know of the change yet, and what to do about it.
+    /// Prints which members have not confirmed a change of replicated records, and what to do about it. Returns `Exit::TimedOut` if there
+    /// are any, unless the operator accepts missing members.
     pub(in crate::cli) fn exit_status(&self, held_by: Option<&RecordHolders>, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
         let Some(holders) = held_by else { return Ok(Exit::Ok) };
         for name in &holders.missing {
@@ -33,7 +34,8 @@ impl MissingMembersArgs {
     }
 }
 
-/// Prints the reply, or `done` and how many nodes have the change.
+/// Prints the result of a change of replicated records: the node's reply for JSON output, or else the text `done` followed by how many
+/// nodes have the change.
 pub(in crate::cli) fn print_change<T>(
     done: &str,
     reply: &Received<T>,

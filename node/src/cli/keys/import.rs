@@ -41,7 +41,7 @@ use std::{
 /// The most bytes of API keys in one import request, which is less than a node accepts.
 const BATCH_BYTES: usize = 60_000;
 
-/// The longest file, in bytes.
+/// The size limit of a file of API keys to import, in bytes.
 const FILE_MAX: u64 = 64 << 20;
 
 /// How many example rows an API key import shows for each kind of change.
@@ -49,7 +49,7 @@ const EXAMPLES: usize = 5;
 /// How many errors in rows an API key import shows.
 const PROBLEMS: usize = 20;
 
-/// What an import can do to a key, and the words for it.
+/// Each outcome that an import can have for an API key, with its label in the command's output.
 const OUTCOMES: [(KeyOutcome, &str); 8] = [
     (KeyOutcome::Created, "new"),
     (KeyOutcome::Changed, "changed"),
@@ -90,7 +90,7 @@ struct ImportPreview {
     outcomes: BTreeMap<KeyOutcome, (usize, Vec<String>)>,
     /// The imported API keys for which the node has a change to store.
     writes: Vec<KeyToImport>,
-    /// Ids of all keys of the file.
+    /// The ids of all API keys in the imported file.
     ids: BTreeSet<String>,
     /// What the node knows of the client of each imported API key, in the order of the file's rows.
     clients: Vec<KnownClient>,
@@ -98,7 +98,7 @@ struct ImportPreview {
     warnings: BTreeSet<String>,
 }
 
-/// What `-o json` prints.
+/// The summary of an API key import, as `-o json` prints it.
 #[derive(Serialize)]
 struct ImportSummary {
     keys: usize,
@@ -272,7 +272,7 @@ fn write(args: &Args, keys: &[KeyToImport], missing: &[String], context: &CliCon
     Ok(last)
 }
 
-/// Divides entries into requests that a node accepts.
+/// Splits the entries of an API key import into batches that each fit into one admin API request.
 fn batches<T: Serialize>(entries: &[T]) -> Vec<&[T]> {
     let mut batches = Vec::new();
     let mut begin = 0;

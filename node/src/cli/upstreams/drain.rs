@@ -116,7 +116,7 @@ impl EndpointArgs {
     }
 }
 
-/// How nodes still use an endpoint.
+/// The remaining use of a draining endpoint by the cluster's nodes.
 #[derive(Default)]
 struct EndpointUse {
     active_requests: u64,
@@ -142,8 +142,8 @@ impl EndpointUse {
     }
 }
 
-/// Polls until no node uses the endpoint, and returns the last state, which has obstacles only after a timeout. It only reads, so that the
-/// audit log has one entry.
+/// Polls until no node uses the draining endpoint, and returns its last known use, whose `obstacles` are empty unless the wait timed out.
+/// Polling does not repeat the drain command, so that the audit log has only one entry for it.
 fn wait_until_unused(
     args: &Args,
     report: &DrainReport,

@@ -16,8 +16,8 @@ use std::{
 };
 
 impl Composer {
-    /// Chooses the node's first configuration, and returns what `prepare` has made of it: `None` if the node starts with its own file
-    /// alone. Blocks.
+    /// Chooses the configuration with which the node starts, and returns the result of `prepare` for it. The result is `None` if the node
+    /// starts with its local file alone, without the cluster's documents. Blocks.
     pub(crate) fn first<T>(
         &self,
         own: &Arc<GatewayConfig>,

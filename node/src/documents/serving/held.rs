@@ -8,7 +8,8 @@ use data_plane::live::start_error::StartError;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The most failures to prepare a configuration document that are worked around. Each costs one more assembly of the configuration.
+/// The most failures to prepare a service or provider of a configuration document that the node works around by holding that document back.
+/// Each costs one more assembly of the configuration.
 const UNPREPARED_MAX: usize = 64;
 
 /// The configuration documents with a service or provider that could not be prepared, each with the reason, such as a file without a key.
@@ -60,8 +61,8 @@ pub(crate) fn held_sentence(document: &str, is_closed: bool, why: &str) -> Strin
 }
 
 impl Documents {
-    /// If the node serves outdated configuration documents, denies access to what only the newer ones protect. Also logs the documents that
-    /// it cannot serve. Call it whenever the served or `wanted` version may have changed.
+    /// If the node serves outdated configuration documents, refuses requests to what only their newer revisions restrict. Also logs the
+    /// documents that it cannot serve. Call it whenever the served or `wanted` version may have changed.
     pub(super) async fn follow_held(self: &Arc<Self>, wanted: &Arc<Version>) {
         let snapshot = self.node.snapshot.load_full();
         let hold = self.serving.state().hold.clone();

@@ -40,7 +40,7 @@ struct HeldAddress {
     bound: SocketAddr,
 }
 
-/// An open socket that accepts nothing yet.
+/// A newly bound listening socket, from which the node does not accept connections yet.
 pub(super) struct NewSocket {
     settings: Arc<ListenerSettings>,
     configured: SocketAddr,
@@ -58,7 +58,8 @@ impl HeldAddresses {
         Self { listeners: held.collect(), admin }
     }
 
-    /// Whether the node has a socket for this address, under this name or another one. Port 0 is another port for each name.
+    /// Whether the node already has a socket for this address, under any listener's name. For port 0 the name has to match too, because
+    /// each listener then gets its own port.
     fn contains(&self, name: &ListenerName, address: SocketAddr) -> bool {
         self.listeners.iter().any(|held| held.configured == address && (held.listener == *name || address.port() != 0))
     }
@@ -70,7 +71,7 @@ impl HeldAddresses {
     }
 }
 
-/// Opens a socket for each address that is not in `held`.
+/// Binds a socket for each listener address on which the node does not listen yet. `held` has the addresses that it listens on.
 pub(super) async fn bind_new(
     world: &dyn World,
     listeners: &[Arc<ListenerSettings>],
@@ -95,7 +96,8 @@ pub(crate) async fn bind(world: &dyn World, part: String, address: SocketAddr) -
     world.listen(address).await.map_err(|error| StartError::Bind { part, address, error })
 }
 
-/// Has the node listen on what `settings` say and on nothing else.
+/// Switches the node to exactly the listeners in `settings`: updates those that stay, drains the others, and starts accepting on the new
+/// `sockets`.
 pub(super) fn replace_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], sockets: Vec<NewSocket>, drain_bound: Duration) {
     rename_listeners(node, settings, drain_bound);
     update_or_close_listeners(node, settings, drain_bound);
@@ -128,8 +130,8 @@ fn rename_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], drain_
     }
 }
 
-/// Closes the listeners of a node that ends, and has new ones take the connections that still come, each for one response. The earlier
-/// listeners are returned, and their connections are ended with the node.
+/// Starts to drain the connections of a node that shuts down, but keeps its sockets accepting: replacement listeners serve each new
+/// connection for one response. Returns the replaced listeners, whose connections are aborted when the node ends.
 pub(crate) fn serve_late_callers(node: &Node) -> Vec<Arc<LiveListener>> {
     let mut earlier = Vec::new();
     for sender in node.listeners.lock().values() {
@@ -174,7 +176,7 @@ fn live_listener(node: &Node, settings: Arc<ListenerSettings>, address: SocketAd
     })
 }
 
-/// Ends the connections of a listener that is gone after `bound`, or when the node ends if that is earlier.
+/// Aborts the remaining connections of a removed listener once `bound` has passed, or when the node ends if that is earlier.
 fn abort_after(node: &Node, live: Arc<LiveListener>, bound: Duration) {
     let status = node.status.clone();
     tokio::spawn(async move {

@@ -22,7 +22,7 @@ const PORT: u16 = 53;
 /// The TTL of addresses from the hosts file, which has none of its own.
 const HOSTS_TTL: Duration = Duration::from_secs(10);
 
-/// Limits from resolv.conf(5).
+/// The largest `ndots` option of the DNS resolver. This limit and those that follow are from resolv.conf(5).
 const NDOTS_MAX: usize = 15;
 const TIMEOUT_MAX: u64 = 30;
 const ATTEMPTS_MAX: u32 = 5;

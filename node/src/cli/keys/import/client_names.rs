@@ -29,7 +29,7 @@ pub(super) struct SourceName {
 /// What the node knows of an API key that is being imported, and of the client that the file assigns it to.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KnownClient {
-    /// The client that has the key now.
+    /// The client that owns this API key now, before the import.
     pub(super) holder: Option<String>,
     pub(super) state: ClientState,
     /// The client's original name in the file that it was imported from, or else its note, in which earlier releases kept that name.
@@ -67,8 +67,8 @@ impl SourceName {
 /// A name in the imported file that competes with others for the same client name.
 struct Claim<'a> {
     name: &'a SourceName,
-    /// Whether an API key of this imported name already belongs to the client with the preferred name. `holds_hashed` says the same for the
-    /// client whose name has a hash appended.
+    /// Whether an API key of this owner in the imported file already belongs to the client with the preferred name, which has no hash
+    /// appended. `holds_hashed` says the same for the client whose name has one.
     holds_preferred: bool,
     holds_hashed: bool,
 }

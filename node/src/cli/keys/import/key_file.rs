@@ -18,7 +18,7 @@ pub(super) struct KeyFile {
     pub(super) rows: Vec<KeyRow>,
     pub(super) problems: Vec<RowProblem>,
     pub(super) warnings: Vec<String>,
-    /// Why the file seems to lack its end.
+    /// Why the imported file seems to be truncated. `None` if it looks complete.
     pub(super) cut_off: Option<String>,
 }
 
@@ -26,7 +26,8 @@ pub(super) struct KeyFile {
 const KEY_MIN: usize = 16;
 
 impl KeyFile {
-    /// Reads a file that was written at `written`, a time since 1970. `Err` says why no part of it can be read.
+    /// Parses a file of API keys in any supported format. `written` is the file's modification time since 1970, from which remaining
+    /// lifetimes of keys count. `Err` says why no part of the file can be read.
     pub(super) fn read(content: &[u8], written: Duration) -> Result<Self, String> {
         let text = decode(content)?.replace("\r\n", "\n").replace('\r', "\n");
         let begin = text.trim_start();
@@ -44,7 +45,8 @@ impl KeyFile {
         Ok(file)
     }
 
-    /// Reports keys that occur twice, and clients that the file describes in two ways.
+    /// Records errors for API keys that occur twice in the imported file and for clients that it gives two different ids, and a warning for
+    /// keys that are short enough to be guessed.
     fn compare_rows(&mut self) {
         let (mut keys, mut clients) = (BTreeMap::<&str, &KeyRow>::new(), BTreeMap::<&str, &KeyRow>::new());
         for row in &self.rows {
@@ -68,7 +70,8 @@ impl KeyFile {
         }
     }
 
-    /// Names the clients whose keys are imported disabled. A column that no row has a known value in is probably about something else.
+    /// Adds warnings that name the clients whose API keys are imported disabled. Records an error if no row has a known value in a column
+    /// about the keys' state, because that column is probably about something else.
     fn name_disabled_keys(&mut self) {
         if let Some(first) = self.rows.first()
             && first.unclear_column.is_some()
@@ -110,7 +113,7 @@ fn decode(content: &[u8]) -> Result<String, String> {
     }
 }
 
-/// Reads one JSON document, or several in a row, as several calls of `curl` write them.
+/// Parses API keys from one JSON document, or from several concatenated ones, as several calls of `curl` write them.
 fn read_json(text: &str, written: Duration) -> Result<KeyFile, String> {
     let documents = Deserializer::from_str(text).into_iter::<Value>().collect::<Result<Vec<Value>, _>>();
     let documents = documents.map_err(|error| match error.is_eof() {

@@ -2,14 +2,16 @@
 //!
 //! An unrecognised value never enables a key.
 
-/// Whether an API key works in the system that it is imported from. Of several states, the greatest decides.
+/// Whether an API key works in the system that it is imported from. If a key has several states, the most restrictive one applies, which is
+/// the greatest in this enum's order.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) enum KeyState {
     #[default]
     Enabled,
-    /// The key works only in part, or may not work, for this reason. It is imported disabled, and an operator may decide otherwise.
+    /// In its original system, the API key works only in part or may not work; the string says why. It is imported disabled, and an
+    /// operator may decide otherwise.
     Restricted(String),
-    /// The key does not work, for this reason.
+    /// The API key is disabled in the system that it is imported from; the string says why.
     ShutOff(String),
 }
 
@@ -58,8 +60,8 @@ const NO: &[&str] = &["false", "f", "no", "n", "0", "0.0", "off", "falsch", "nei
 const NOTHING: &[&str] = &["", "null", "\\n", "none", "nil", "-", "0000-00-00", "0000-00-00 00:00:00", "0001-01-01t00:00:00z"];
 
 impl StateColumn {
-    /// Recognises a column about a key's state by its name, in lower-case letters and digits. The name may have a subject, as `keyisactive`
-    /// does.
+    /// Recognises an imported column that says whether an API key is enabled. `name` has only lower-case letters and digits, and may begin
+    /// with a noun such as `key` or `user`, as in `keyisactive`.
     pub(super) fn of(name: &str) -> Option<Self> {
         let without = |name, prefixes: &[&str]| prefixes.iter().find_map(|prefix| str::strip_prefix(name, prefix)).unwrap_or(name);
         let subjects = ["apikey", "key", "token", "credential", "client", "consumer", "customer", "account", "user", "app", "subscription"];
@@ -67,7 +69,7 @@ impl StateColumn {
         Self::of_word(name).or_else(|| Self::of_word(without(without(name, &subjects), &["is", "date"])))
     }
 
-    /// Whether the name of an unused column suggests that it is about the state of a key.
+    /// Whether the name of a column that the import ignores suggests that it says whether an API key is enabled.
     pub(super) fn is_suggested_by(name: &str) -> bool {
         let name = name.to_lowercase();
         ["enabl", "activ", "status"].iter().chain(SHUT_OFF).any(|word| name.contains(word))

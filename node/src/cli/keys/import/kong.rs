@@ -26,7 +26,8 @@ use std::{
 /// The longest `ref` of a client, in characters.
 const REFERENCE_MAX: usize = 255;
 
-/// The largest `ttl` that is taken for the seconds that a key has left. `kong config db_export` writes the expiry time, a larger number.
+/// The largest `ttl` of a Kong API key that is read as its remaining lifetime in seconds. A larger one is read as the expiry time in
+/// seconds since 1970, which is what `kong config db_export` writes.
 const LIFETIME_MAX: u64 = 1_000_000_000;
 
 #[derive(Default)]
@@ -43,7 +44,7 @@ struct Export<'a> {
 /// The Kong consumers of an imported file, indexed by the ids and names with which other entries refer to them.
 #[derive(Default)]
 struct Consumers<'a> {
-    /// The consumers by id and by `username`.
+    /// The Kong consumers of the imported file, by id and by `username`.
     named: BTreeMap<&'a str, &'a Value>,
     by_custom_id: BTreeMap<&'a str, &'a Value>,
 }
@@ -207,8 +208,8 @@ impl<'a> Consumers<'a> {
         is_consumer
     }
 
-    /// Finds the consumer that an entry refers to. The admin API names a consumer by an object with its id, a declarative configuration by
-    /// an id or a name.
+    /// Finds the Kong consumer that an entry of the imported file refers to. Kong's admin API refers to a consumer by an object with its
+    /// id, a declarative configuration by an id or a name.
     fn find(&self, reference: &Value) -> Option<&'a Value> {
         let mut names = [reference, &reference["id"], &reference["username"]].into_iter().filter_map(Value::as_str);
         let by_custom_id = || self.by_custom_id.get(reference.as_str().or(reference["custom_id"].as_str())?);

@@ -16,7 +16,7 @@ use jiff::{
 };
 use std::fmt;
 
-/// The longest key, in bytes. Callers send it in a header.
+/// The longest API key that can be imported, in bytes. Callers send it in a header.
 const KEY_MAX: usize = 1_024;
 
 /// A field of an imported API key: a column of a table, or a member of a JSON object.
@@ -40,7 +40,7 @@ impl Column {
         if StateColumn::is_suggested_by(unused) { "; if it says whether a key works, name it `enabled` or `disabled`" } else { "" }
     }
 
-    /// Recognises a column by its name, ignoring letter case, spaces and punctuation.
+    /// Recognises a column of an imported API key file by its name, ignoring letter case, spaces and punctuation.
     pub(super) fn of(name: &str) -> Option<Self> {
         let plain: String = name.chars().filter(char::is_ascii_alphanumeric).map(|letter| letter.to_ascii_lowercase()).collect();
         Some(match &*plain {
@@ -62,7 +62,7 @@ impl Column {
     }
 }
 
-/// A value with the name of its column, as the file has it.
+/// One value in a row of an imported API key file, with its column's name as the file spells it.
 pub(super) struct Cell<'a> {
     pub(super) column: Column,
     pub(super) name: &'a str,
@@ -70,8 +70,8 @@ pub(super) struct Cell<'a> {
 }
 
 impl Cell<'_> {
-    /// Returns the key's state according to this cell, or `None` for other columns. The reason does not quote the value, which in a damaged
-    /// row may be a key.
+    /// Returns whether this cell says that the imported API key is enabled, or `None` if its column is not about that. The reason in the
+    /// result does not quote the cell, which in a damaged row may contain a key.
     fn state(&self) -> Option<KeyState> {
         let (Column::State(column), name) = (self.column, self.name) else { return None };
         Some(match column.works(&self.text) {
@@ -88,10 +88,10 @@ pub(super) struct KeyRow {
     /// Where the row is in the file, such as `row 7`.
     pub(super) place: String,
     pub(super) sha256: String,
-    /// The length of the key, if the file has the key itself.
+    /// The length of the API key. `None` if the imported file has only the key's hash.
     pub(super) length: Option<usize>,
     pub(super) client: String,
-    /// The client's name in the file.
+    /// The name of the API key's owner as the imported file has it.
     pub(super) name: SourceName,
     pub(super) client_ref: Option<String>,
     /// The key's scopes. This and the next four fields are `None` if the file does not mention them.
@@ -102,7 +102,7 @@ pub(super) struct KeyRow {
     /// The networks from which the key may be used. An empty list allows all.
     pub(super) networks: Option<Vec<IpNet>>,
     pub(super) state: Option<KeyState>,
-    /// The name of a column about the key's state whose value is not understood.
+    /// The name of a column that should say whether the API key is enabled, but whose value in this row is not understood.
     pub(super) unclear_column: Option<String>,
 }
 
@@ -184,7 +184,7 @@ impl KeyRow {
         })
     }
 
-    /// The row as the admin API takes it.
+    /// Converts this row of an imported file to the API key entry that is sent to the admin API.
     pub(super) fn key_to_import(&self) -> KeyToImport {
         KeyToImport {
             sha256: self.sha256.clone(),

@@ -15,7 +15,8 @@ const TITLE_ROWS_MAX: usize = 20;
 /// A row, with its number as spreadsheets and editors show it.
 type NumberedRow = (u64, Vec<String>);
 
-/// Reads a table, whose line ends are `\n`. `Err` says what is missing if it has no columns for keys and clients.
+/// Parses a table of API keys, such as a CSV file, whose line ends are `\n`. `Err` says what is missing if it has no columns for keys and
+/// clients.
 pub(super) fn read(text: &str) -> Result<KeyFile, String> {
     let (separator, (header, names)) = find_header(text).ok_or(
         "no row names the columns. The first row needs `key` or `sha256`, and `client`; `client_ref`, `scopes`, `plan`, `expires`, `networks` and `enabled` may follow",
@@ -53,7 +54,7 @@ pub(super) fn read(text: &str) -> Result<KeyFile, String> {
     Ok(file)
 }
 
-/// Returns the separator, and the row that names the columns.
+/// Finds the header row of an imported table, and returns the table's field separator together with that row.
 pub(super) fn find_header(text: &str) -> Option<(u8, NumberedRow)> {
     SEPARATORS
         .into_iter()

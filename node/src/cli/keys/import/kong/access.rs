@@ -9,15 +9,16 @@ use config::ColdCollect as _;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The plugins and consumer groups of a file, as it has them. An entry may name one that comes later.
+/// The plugins and consumer groups of an imported Kong file, with their references not yet resolved, because an entry may refer to one that
+/// comes later in the file.
 #[derive(Default)]
 pub(super) struct KongAccess<'a> {
     /// Whether the file is known to list all of Kong's plugins. Replies of Kong's admin API have them only if they were asked for.
     has_plugins: bool,
     plugins: Vec<(Plugin<'a>, PluginScope<'a>)>,
-    /// The names of consumer groups by their ids.
+    /// The names of Kong's consumer groups by their ids.
     group_names: BTreeMap<&'a str, &'a str>,
-    /// Consumer groups whose members the file lists, also if there are none.
+    /// The Kong consumer groups for which the imported file has the list of members, even an empty one.
     complete_groups: Vec<&'a Value>,
     /// Pairs of a Kong consumer and a consumer group that it belongs to.
     members: Vec<(&'a Value, &'a Value)>,
@@ -53,7 +54,8 @@ impl<'a> KongAccess<'a> {
         None
     }
 
-    /// Adds a dump of decK, a declarative configuration, or the reply of the admin API about one consumer group.
+    /// Adds the plugins and consumer groups of a Kong decK dump, a declarative configuration, or a reply of Kong's admin API about one
+    /// consumer group.
     pub(super) fn add_declared(&mut self, document: &'a Value) {
         if document["consumer_group"].is_object() {
             return self.add_group(&document["consumer_group"], document, document);
@@ -88,7 +90,7 @@ impl<'a> KongAccess<'a> {
         }
     }
 
-    /// Adds a plugin with the consumer or group that it applies to. `parent` is what the plugin is written below.
+    /// Adds a Kong plugin with the consumer or group that it applies to. `parent` is the scope of the entry in which the plugin is nested.
     fn add_plugin(&mut self, item: &'a Value, document: &'a Value, parent: PluginScope<'a>, is_nested: bool) {
         let scope = match parent {
             PluginScope::AllCallers if !item["consumer"].is_null() => PluginScope::Consumer(&item["consumer"]),

@@ -64,7 +64,7 @@ impl Restrictions {
 pub(super) struct Plugin<'a> {
     pub(super) name: &'a str,
     config: &'a Value,
-    /// The settings that decK lets several plugins share.
+    /// The settings that this Kong plugin shares with others through decK's `_plugin_configs`. Its own `config` takes precedence.
     shared: &'a Value,
     /// Whether the plugin applies only to a service, to a route, or under a condition.
     pub(super) is_partial: bool,

@@ -17,7 +17,7 @@ pub struct NodeKeys {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RotationStep {
-    /// All nodes hold and use the same single key. Adding another one begins a rotation.
+    /// The next step is to add a new key to the keyring, which begins a rotation. So far all nodes have only one key for this purpose.
     Add,
     /// The key rotation waits for these nodes, which have not completed the previous step.
     Wait {

@@ -50,7 +50,7 @@ pub struct ErrorPages(pub(crate) Vec<(ErrorSelector, ErrorPage)>);
 /// The errors to which a custom error page applies: one error code, one status, or a class of statuses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum ErrorSelector {
-    /// One of shoal's codes, such as `E4290`.
+    /// The error code with which shoal rejects a request, such as `E4290` for an exceeded rate limit.
     Code(Arc<str>),
     Status(u16),
     /// A class of statuses by its first digit, such as 5 for `5xx`.

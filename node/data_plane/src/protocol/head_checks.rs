@@ -133,7 +133,7 @@ pub enum Upgrade {
 #[derive(Clone, Debug)]
 pub struct ExtendedConnect(pub h2::ext::Protocol);
 
-/// The result of checking a head.
+/// What was read from a request's line and headers after they were found valid and unambiguous.
 #[derive(Clone, Debug)]
 pub struct CheckedHead {
     /// The requested host in normal form, with the port if one was given. `None` only in HTTP/1.0.

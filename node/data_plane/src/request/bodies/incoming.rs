@@ -38,7 +38,7 @@ pub(super) struct IncomingRequest<'a> {
     pub(super) is_protobuf: bool,
 }
 
-/// The predicted result of a route's body checks and edits, for a request that they do not refuse.
+/// What `shoal explain` reports for a request that passes a route's body validation: the edited body, and violations in shadow mode.
 #[derive(Default)]
 pub struct BodyProspect {
     /// The request body that the endpoint would get, and its content type. `None` if no body was given.

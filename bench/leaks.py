@@ -321,7 +321,7 @@ def main():
 
     lines, panics = "".join(told.said["the access log"]).count("\n"), sum("panicked" in story for story in told.said["shoal actors"])
     promises.keep(lines > 100 and panics > 0, f"{lines} lines of the access log and {panics} stories of actors that panicked were searched, and {sum(map(len, told.said.values()))} texts in all")
-    promises.keep(told.leaks(marker) == ["the access log"], "a name that is no secret is found where it belongs, in the access log")
+    promises.keep(told.leaks(marker) == ["the access log"], "a name that is not a secret is found where it belongs, in the access log")
     for kind, secret in planted.items():
         leaks = told.leaks(secret)
         promises.keep(not leaks, f"{kind}: {'found in ' + ', '.join(leaks) if leaks else 'nowhere'}")

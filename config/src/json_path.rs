@@ -73,7 +73,11 @@ pub(crate) fn parse_json_path(text: &str) -> Result<JsonPath, PatternError> {
         return wrong(0, "a path does not begin with `$`", FORM);
     }
     if text.starts_with('/') {
-        return wrong(0, "a path is no JSON Pointer", "write user.name in place of /user/name, or \\/ for a name that begins with a slash");
+        return wrong(
+            0,
+            "a path is not a JSON Pointer",
+            "write user.name in place of /user/name, or \\/ for a name that begins with a slash",
+        );
     }
     let (mut steps, mut at) = (Vec::new(), usize::from(text.starts_with('.')));
     loop {

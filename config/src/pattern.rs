@@ -66,13 +66,13 @@ fn parse_methods(text: &str) -> Result<Vec<Method>, PatternError> {
         at = range.end + 1;
         let wrong = |message: String, help: &str| Err(PatternError::new(codes::BAD_METHOD, range.clone(), message, help));
         if word == "*" || word.eq_ignore_ascii_case("any") {
-            return wrong(format!("`{word}` is no method"), "leave it out: a match without methods takes any");
+            return wrong(format!("`{word}` is not a method"), "leave it out: a match without methods takes any");
         }
         if word.is_empty() {
             return wrong("a method is missing".to_string(), "separate methods by a single comma, as in `GET,HEAD /`");
         }
         if !is_method(word) {
-            return wrong(format!("`{word}` is no method"), "methods are written in capitals, as in `GET,HEAD /`");
+            return wrong(format!("`{word}` is not a method"), "methods are written in capitals, as in `GET,HEAD /`");
         }
         if matches!(word, "CONNECT" | "TRACE") {
             return wrong(format!("{word} is never forwarded"), "leave it out");
@@ -93,7 +93,7 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
         return Ok(HostPattern::Any);
     }
     if text == "*" {
-        return wrong(all, "`*` is no host".to_string(), "leave it out: a match without a host takes any");
+        return wrong(all, "`*` is not a host".to_string(), "leave it out: a match without a host takes any");
     }
     if let Some(scheme) = text.strip_suffix(':').filter(|scheme| matches!(*scheme, "http" | "https" | "h2c")) {
         return wrong(
@@ -105,7 +105,7 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
     if let Some(inner) = text.strip_prefix('[') {
         return match inner.strip_suffix(']').map(str::parse::<std::net::Ipv6Addr>) {
             Some(Ok(address)) => Ok(HostPattern::Exact(format!("[{address}]").into())),
-            _ => wrong(all, format!("`{text}` is no IPv6 address"), "write it in brackets and without a port, as in `[2001:db8::1]/`"),
+            _ => wrong(all, format!("`{text}` is not an IPv6 address"), "write it in brackets and without a port, as in `[2001:db8::1]/`"),
         };
     }
     if let Some(colon) = text.find(':') {
@@ -128,7 +128,7 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
     }
     if !is_host(name) {
         let help = "a host consists of letters, digits, `-` and dots; other scripts are written in their xn-- form";
-        return wrong(all, format!("`{text}` is no host"), help);
+        return wrong(all, format!("`{text}` is not a host"), help);
     }
     Ok(pattern(name.into()))
 }

@@ -22,10 +22,10 @@ impl VaultSecret {
     /// is wrong.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let text = text.trim().to_ascii_lowercase();
-        let uri: Uri = text.parse().ok().filter(|uri: &Uri| uri.scheme_str() == Some("https")).ok_or("it is no address with https://")?;
+        let uri: Uri = text.parse().ok().filter(|uri: &Uri| uri.scheme_str() == Some("https")).ok_or("it is not an https:// URL")?;
         let authority = uri.authority().filter(|authority| !authority.as_str().contains('@')).ok_or("it has a user before its host")?;
         if domain(authority.host()).is_none() && !is_loopback(authority.host()) {
-            return Err("its host is no Key Vault, and would get the node's token");
+            return Err("its host is not a Key Vault, and would get the node's token");
         }
         let is_name = |name: &&str| (1..=127).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         let segments: Vec<&str> = uri.path().trim_end_matches('/').split('/').skip(1).collect();

@@ -206,7 +206,7 @@ fn a_node_whose_files_cannot_be_prepared_starts_with_the_last_good_ones() {
     let folder = tempfile::tempdir().expect("a folder");
     let good = "[listen.main]\nbind = \"127.0.0.1:0\"\n[admin]\nenabled = false\n[[route]]\nmatch = \"/\"\nrespond = { status = 204 }\n";
     drop(Node::start(Command::new(SHOAL), &folder, "a", good));
-    fs::write(folder.path().join("shop.binpb"), "this is no descriptor set").expect("a file");
+    fs::write(folder.path().join("shop.binpb"), "this is not a descriptor set").expect("a file");
     let bad = format!("{good}[service.shop]\nendpoints = [\"http://127.0.0.1:1\"]\ngrpc = {{ descriptor_set = \"shop.binpb\" }}\n");
     let mut command = Command::new("env");
     command.arg(format!("SHOAL_STATE_DIR={}", folder.path().join("a").display())).arg(SHOAL);

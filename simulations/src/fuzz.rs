@@ -323,7 +323,7 @@ fn catch_panic_messages() {
         }
         let place = info.location().map(ToString::to_string).unwrap_or_default();
         let text = info.payload().downcast_ref::<&str>().copied();
-        let what = text.or_else(|| info.payload().downcast_ref::<String>().map(String::as_str)).unwrap_or("something that is no text");
+        let what = text.or_else(|| info.payload().downcast_ref::<String>().map(String::as_str)).unwrap_or("something that is not text");
         let first = PANIC_MESSAGE.take().unwrap_or_else(|| format!("it panics at {place}: {what}"));
         PANIC_MESSAGE.set(Some(first));
     }));

@@ -26,7 +26,7 @@ async function demo(page) {
   await summary(page, 'Limits that refuse requests: search');
   if (argument) await page.waitForTimeout(25_000);
   const cut = Date.now();
-  await page.getByRole('button', { name: 'Cut the regions apart' }).click();
+  await page.getByRole('button', { name: 'Partition the regions' }).click();
   await summary(page, 'Nodes that are down or cut off: us-1');
   console.error(`the cut was seen after ${Date.now() - cut} ms`);
   await summary(page, 'no node of region us can be reached');

@@ -110,7 +110,7 @@ impl Authority {
             'e' => params.signed_by(&key, &between).expect("a certificate").pem(),
             'i' => between.pem(),
             'r' => self.issuer.pem(),
-            other => panic!("`{other}` is no part of a chain"),
+            other => panic!("`{other}` is not part of a chain"),
         };
         let file = self.folder.path().join(format!("{name}.pem"));
         std::fs::write(&file, order.chars().map(part).collect::<String>()).expect("a file");

@@ -63,7 +63,7 @@ impl Head {
             }
             let (name, value) = line.split_once(':').ok_or_else(|| format!("a field without a colon: {line:?}"))?;
             if name.is_empty() || !name.bytes().all(strict::is_token) {
-                return Err(format!("a name that is no token: {name:?}"));
+                return Err(format!("a name that is not a token: {name:?}"));
             }
             if let Some(control) = value.bytes().find(|byte| (*byte < b' ' && *byte != b'\t') || *byte == 0x7f) {
                 return Err(format!("byte {control} in the value of {name}"));

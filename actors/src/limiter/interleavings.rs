@@ -119,7 +119,7 @@ fn tokens_go_back_only_to_the_bucket_that_they_were_taken_from() {
         }
         let given = taken.join().expect("it has not panicked");
         if moved {
-            assert_eq!(cell.debt(NEW, 100), Some(20), "what the old key gave back is no token of the new one");
+            assert_eq!(cell.debt(NEW, 100), Some(20), "what the old key gave back is not a token of the new one");
         } else {
             assert_eq!(given, Some(true));
         }

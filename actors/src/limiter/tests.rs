@@ -49,7 +49,7 @@ fn limit(name: &str, rate: &str, burst: u64, mode: LimitMode) -> Limit {
         "s" => 1,
         "min" => 60,
         "h" => 3_600,
-        _ => panic!("{per} is no unit of this table"),
+        _ => panic!("{per} is not a unit of this table"),
     });
     let rate = Rate { count: count.parse().expect("a count"), per };
     Limit { mode, ..Limit::new(name.into(), rate, burst) }

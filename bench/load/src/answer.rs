@@ -38,7 +38,7 @@ impl Answer {
 }
 
 fn read_head(head: &[u8]) -> Result<Body, &'static str> {
-    let head = std::str::from_utf8(head).map_err(|_| "a head that is no text")?;
+    let head = std::str::from_utf8(head).map_err(|_| "a head that is not text")?;
     let mut lines = head.split("\r\n");
     let status = lines.next().and_then(|line| line.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok()).ok_or("no status line")?;
     let mut length = None;

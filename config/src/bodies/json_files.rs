@@ -77,7 +77,7 @@ impl<'f> Located<'f> {
         let file = match name {
             "" => self.files.file(self.file),
             _ if is_local(name) => self.files.file(&beside(self.file, name)),
-            _ => Err("is no local file, and nothing is fetched".to_string()),
+            _ => Err("is not a local file, and nothing is fetched".to_string()),
         };
         let pointer = String::from_utf8_lossy(&percent::decode(pointer.as_bytes())).into_owned();
         let found = file.and_then(|file| file.value.pointer(&pointer).map(|value| file.with(value)).ok_or("leads nowhere".to_string()));

@@ -106,7 +106,9 @@ impl ApiDocument {
                 _ if root.value.get("swagger").is_some() => {
                     (format!("`{file}` is of Swagger 2.0"), "convert it to OpenAPI 3.0, for example with `npx swagger2openapi FILE`")
                 }
-                "null" => (format!("`{file}` is no OpenAPI document"), "it needs `openapi: 3.1.0`; a JSON Schema belongs into `validate`"),
+                "null" => {
+                    (format!("`{file}` is not an OpenAPI document"), "it needs `openapi: 3.1.0`; a JSON Schema belongs into `validate`")
+                }
                 _ => (format!("`{file}` is of OpenAPI {version}"), "shoal reads 3.0 to 3.2"),
             });
         }
@@ -224,7 +226,7 @@ pub fn written_operations<'f>(root: Located<'f>, skipped: &mut Vec<String>) -> V
         let usual = METHODS.into_iter().map(|name| (name, item.get(name)));
         for (name, operation) in usual.chain(item.get("additionalOperations").members()).filter(|(_, it)| it.value.is_object()) {
             let Ok(method) = name.to_ascii_uppercase().parse::<Method>() else {
-                skipped.push(format!("{name} {path} is not served: this is no method"));
+                skipped.push(format!("{name} {path} is not served: this is not a method"));
                 continue;
             };
             match operation.resolved() {

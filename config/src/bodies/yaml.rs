@@ -41,7 +41,7 @@ const REWORDED: [(&str, &str, &str); 7] = [
     ("only single YAML document", "the file has several documents", "remove the `---` and what follows it"),
     ("expected string scalar", "a key has to be a string", "put it in quotes"),
     ("null is not allowed", "a key has to be a string", "put it in quotes"),
-    ("invalid u128", "this is no whole number", "remove its tag, or put it in quotes"),
+    ("invalid u128", "this is not a whole number", "remove its tag, or put it in quotes"),
 ];
 
 pub(super) fn parse(text: &str) -> Result<Value, FileMistake> {

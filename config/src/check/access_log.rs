@@ -102,5 +102,5 @@ fn report_unknown(written: &str, at: Span, r: &mut ConfigReader<'_>) {
     } else {
         format!("known are {}, header.NAME, claim.NAME, client.ATTRIBUTE and cert.FIELD", names().collect::<Vec<_>>().join(", "))
     };
-    r.problems.error(codes::UNKNOWN_WORD, at, format!("`{written}` is no field of the access log{near}")).help(help);
+    r.problems.error(codes::UNKNOWN_WORD, at, format!("`{written}` is not an access log field{near}")).help(help);
 }

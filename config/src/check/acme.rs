@@ -31,7 +31,7 @@ pub(super) fn names(written: &[Spanned<Arc<str>>], r: &mut ConfigReader<'_>) -> 
         } else if !name.is_ascii() {
             ("it is not ASCII", "write it as DNS has it, with `xn--`")
         } else if name.len() > NAME_LENGTH_MAX || !name.split('.').all(is_dns_label) {
-            ("it is no host name", "write one name in each text, without scheme and port, as in \"api.example.com\"")
+            ("it is not a host name", "write one name in each text, without scheme and port, as in \"api.example.com\"")
         } else {
             if !names.iter().any(|known| **known == name) {
                 names.push(name.into());
@@ -114,7 +114,7 @@ fn contact(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Arc<
     if address.split_once('@').is_some_and(|(user, host)| is_plain(user) && is_plain(host)) {
         return Some(address.into());
     }
-    let problem = r.problems.error(codes::BAD_TEXT, written.at, format!("`{}` is no e-mail address", written.value));
+    let problem = r.problems.error(codes::BAD_TEXT, written.at, format!("`{}` is not an e-mail address", written.value));
     problem.help("write contact = \"ops@example.com\", or a list");
     None
 }

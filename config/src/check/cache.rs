@@ -102,7 +102,7 @@ pub(super) fn policy(
 fn status(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<u16> {
     let status = name.parse().ok().filter(|status| (200..=599).contains(status));
     if status.is_none() {
-        r.problems.error(codes::OUT_OF_RANGE, name.at, format!("`{}` is no status", name.value)).help("write one from 200 to 599");
+        r.problems.error(codes::OUT_OF_RANGE, name.at, format!("`{}` is not a status", name.value)).help("write one from 200 to 599");
     }
     status
 }

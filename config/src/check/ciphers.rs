@@ -63,6 +63,6 @@ fn why_not(name: &str) -> &'static str {
     } else if has(&["CBC", "CCM", "RC4", "ARIA", "CAMELLIA"]) || has(&["-SHA"]) && !has(&["GCM", "CHACHA"]) {
         "is not supported: data is encrypted only with AES-GCM or ChaCha20-Poly1305"
     } else {
-        "is no cipher suite that shoal knows"
+        "is not a cipher suite that shoal knows"
     }
 }

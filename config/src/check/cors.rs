@@ -48,7 +48,7 @@ pub(super) fn cors(table: &CorsTable, r: &mut ConfigReader<'_>) -> Option<CorsPo
     let (headers, expose) = (names(&table.headers), names(&table.expose));
     let is_method = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-');
     for method in table.methods.iter().filter(|method| !is_method(method)) {
-        let problem = r.problems.error(codes::BAD_METHOD, method.at, format!("`{}` is no method", method.value));
+        let problem = r.problems.error(codes::BAD_METHOD, method.at, format!("`{}` is not a method", method.value));
         problem.help("write each in capitals, as in methods = [\"GET\", \"PUT\"]; without `methods`, pages may use all");
     }
     (r.problems.errors() == errors).then(|| CorsPolicy {
@@ -80,7 +80,7 @@ fn parse_origin(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.' | b':' | b'[' | b']');
     let name = below.unwrap_or(host);
     if name.is_empty() || !name.bytes().all(plain) {
-        let problem = r.problems.error(codes::BAD_TEXT, written.at, format!("`{text}` is no origin of a page"));
+        let problem = r.problems.error(codes::BAD_TEXT, written.at, format!("`{text}` is not the origin of a web page"));
         problem.help("write it as browsers do: https://app.example.com, without a path, and with a port only if it is not the default");
         return None;
     }

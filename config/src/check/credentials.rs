@@ -81,7 +81,7 @@ fn workload_environment(table: &Spanned<CredentialsTable>, r: &mut ConfigReader<
     let host = if table.authority.is_none() { host } else { None };
     let authority = host.as_deref().map(authority_of_host);
     if authority.as_ref().is_some_and(|authority| !HttpUrl::is_valid(authority)) {
-        let problem = r.problems.error(codes::BAD_TEXT, table.at, "`AZURE_AUTHORITY_HOST` is no address of a web service");
+        let problem = r.problems.error(codes::BAD_TEXT, table.at, "`AZURE_AUTHORITY_HOST` is not the URL of a web service");
         problem.help(format!("set the variable to an address such as {ENTRA_ID}, or write `authority`"));
     }
     WorkloadEnvironment { authority: authority.map(Arc::from), token_file: token_file.map(Into::into) }

@@ -88,7 +88,7 @@ pub(super) fn sources(service: &str, table: &ServiceTable, r: &mut ConfigReader<
         (LookupKind::Srv, None) => found.discovery.srv = Some(SrvLookup { name: Arc::clone(&name.value.0), tls }),
         (LookupKind::Kubernetes, port) => {
             let Some(service) = kubernetes::parse_service(&name.value.0) else {
-                let problem = r.problems.error(codes::BAD_HOST, name.at, format!("`{}` is no Service with its namespace", name.value.0));
+                let problem = r.problems.error(codes::BAD_HOST, name.at, format!("`{}` is not a Service with its namespace", name.value.0));
                 problem.help("write the name of the Service, a dot and its namespace, as in \"orders.shop\"");
                 return None;
             };

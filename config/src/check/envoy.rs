@@ -120,7 +120,7 @@ pub(super) fn check_limits(known: &mut ConfigDefinitions, r: &mut ConfigReader<'
             let is_neighbour = |other: &Arc<crate::Limit>| other.envoy.as_ref().is_some_and(|other| other.domain == envoy.domain);
             let other = if *replaced == limit.name { None } else { known.limits.get(replaced.as_str()) };
             if !other.is_some_and(|other| other.value.as_ref().is_none_or(is_neighbour)) {
-                let message = format!("`replaces` names `{replaced}`, which is no other limit of the domain `{}`", envoy.domain);
+                let message = format!("`replaces` names `{replaced}`, which is not another limit of the domain `{}`", envoy.domain);
                 r.problems.error(codes::UNKNOWN_LIMIT, defined.at, message).help("write the NAME of its [limit.NAME]");
             }
         }

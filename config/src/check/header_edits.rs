@@ -28,7 +28,7 @@ pub(super) fn header_edits(
 ) -> HeaderEdits {
     report_case_duplicates(set, r);
     for name in remove.iter().filter(|name| name.contains('*')) {
-        let message = format!("`{}` removes only a header of exactly that name: `*` is no wildcard here", name.value);
+        let message = format!("`{}` removes only a header of exactly that name: `*` is not a wildcard here", name.value);
         r.problems.warning(codes::NO_EFFECT, name.at, message).help("name each header");
     }
     HeaderEdits {

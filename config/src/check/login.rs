@@ -156,7 +156,7 @@ fn logout(issuer: &str, table: &ProviderTable, r: &mut ConfigReader<'_>) -> Logo
     let is_address = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic()) && HttpUrl::is_valid(text);
     let is_path = |text: &str| text.starts_with('/') && !text[1..].starts_with(['/', '\\']) && text.bytes().all(|it| it.is_ascii_graphic());
     if let Some(written) = table.logout_url.as_ref().filter(|written| !is_address(written)) {
-        let problem = r.problems.error(codes::BAD_URL, written.at, format!("`{}` is no address", written.value));
+        let problem = r.problems.error(codes::BAD_URL, written.at, format!("`{}` is not an address", written.value));
         problem.help("write it as in https://login.example.com/logout");
     }
     if let Some(written) = &table.after_logout {

@@ -54,8 +54,7 @@ fn gateway(table: &Spanned<GatewayApiTable>, own: &NodeSections, r: &mut ConfigR
     }
     let service = table.service.as_ref()?;
     if !["LoadBalancer", "NodePort", "ClusterIP"].contains(&&*service.r#type.value) {
-        let problem =
-            r.problems.error(codes::UNKNOWN_WORD, service.r#type.at, format!("`{}` is no type of a Service", service.r#type.value));
+        let problem = r.problems.error(codes::UNKNOWN_WORD, service.r#type.at, format!("`{}` is not a Service type", service.r#type.value));
         problem.help("write \"LoadBalancer\", \"NodePort\" or \"ClusterIP\"");
     }
     let selector = service.selector.as_ref()?;
@@ -109,7 +108,7 @@ fn ingress(table: &IngressTable, own: &mut NodeSections, r: &mut ConfigReader<'_
     let service = table.service.as_ref().and_then(|written| {
         let service = parse_service(written);
         if service.is_none() {
-            let problem = r.problems.error(codes::BAD_NAME, written.at, format!("`{}` is no Service with its namespace", written.value));
+            let problem = r.problems.error(codes::BAD_NAME, written.at, format!("`{}` is not a Service with its namespace", written.value));
             problem.help("write it as in \"shoal.gateway\"");
         }
         service

@@ -197,7 +197,7 @@ impl Variables<'_, '_> {
     fn endpoint(&mut self, signal: Signal, protocol: OtlpProtocol) -> Option<Arc<str>> {
         let (name, value) = self.exporter(signal, "ENDPOINT")?;
         if !HttpUrl::is_valid(&value) {
-            self.ignored(&name, "it is no address such as http://collector:4318");
+            self.ignored(&name, "it is not an address such as http://collector:4318");
             return None;
         }
         Some(if name.contains(signal.variable()) { value.into() } else { signal_url(&value, signal, protocol) })
@@ -211,7 +211,7 @@ impl Variables<'_, '_> {
         };
         let headers = pairs(&value).and_then(|pairs| pairs.into_iter().map(read).collect());
         headers.unwrap_or_else(|| {
-            self.ignored(&name, "it is no list such as name=value,other=value");
+            self.ignored(&name, "it is not a list such as name=value,other=value");
             Vec::new()
         })
     }
@@ -235,7 +235,7 @@ impl Variables<'_, '_> {
         match value.parse() {
             Ok(millis @ 1..) => Duration::from_millis(millis),
             _ => {
-                self.ignored(&name, "it is no number of milliseconds");
+                self.ignored(&name, "it is not a number of milliseconds");
                 TIMEOUT
             }
         }
@@ -251,7 +251,7 @@ impl Variables<'_, '_> {
                 let Some(argument) = self.get(ARGUMENT) else { return Ratio(1.0) };
                 let share = argument.parse().ok().filter(|share| (0.0..=1.0).contains(share));
                 Ratio(share.unwrap_or_else(|| {
-                    self.ignored(ARGUMENT, "it is no number from 0 to 1");
+                    self.ignored(ARGUMENT, "it is not a number from 0 to 1");
                     1.0
                 }))
             }
@@ -266,7 +266,7 @@ impl Variables<'_, '_> {
         const ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";
         const SERVICE_NAME: &str = "service.name";
         let mut attributes = self.get(ATTRIBUTES).map_or(Some(Vec::new()), |value| pairs(&value)).unwrap_or_else(|| {
-            self.ignored(ATTRIBUTES, "it is no list such as name=value,other=value");
+            self.ignored(ATTRIBUTES, "it is not a list such as name=value,other=value");
             Vec::new()
         });
         if let Some(name) = self.get("OTEL_SERVICE_NAME") {

@@ -121,7 +121,7 @@ fn check_places(table: &ProviderTable, r: &mut ConfigReader<'_>) {
     }
     let is_name = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte));
     if let Some(cookie) = table.cookie.as_ref().filter(|cookie| !is_name(cookie)) {
-        let problem = r.problems.error(codes::BAD_TEXT, cookie.at, format!("`{}` is no name of a cookie", cookie.value));
+        let problem = r.problems.error(codes::BAD_TEXT, cookie.at, format!("`{}` is not a cookie name", cookie.value));
         problem.help("write the name alone, such as session");
     }
 }
@@ -319,7 +319,7 @@ fn jwt_issuer(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<(TokenI
     };
     if !issuer.value.contains("://") {
         r.problems
-            .error(codes::BAD_URL, issuer.at, format!("`{}` is no issuer whose keys could be fetched", issuer.value))
+            .error(codes::BAD_URL, issuer.at, format!("`{}` is not an issuer whose keys could be fetched", issuer.value))
             .help("write its address, as in https://login.example.com, or \"cluster\" for the tokens that this cluster issues");
         return None;
     }
@@ -335,7 +335,7 @@ pub(super) fn tenants(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option
     let any = tenants.0.iter().any(|tenant| &*tenant.value == "*");
     for tenant in tenants.0.iter().filter(|tenant| &*tenant.value != "*" && !is_id(&tenant.value)) {
         r.problems
-            .error(codes::BAD_TEXT, tenant.at, format!("`{}` is no id of a tenant", tenant.value))
+            .error(codes::BAD_TEXT, tenant.at, format!("`{}` is not a tenant id", tenant.value))
             .help("tokens name the tenant by its id, as in 72f988bf-86f1-41af-91ab-2d7cd011db47; the overview of your directory shows it");
     }
     Some(if any { Vec::new() } else { tenants.0.iter().map(|tenant| tenant.value.to_ascii_lowercase().into()).collect() })
@@ -393,7 +393,7 @@ fn algorithms(table: &ProviderTable, keys: &TokenKeySource, r: &mut ConfigReader
     }
     if let Some(wrong) = written.0.iter().find(|algorithm| algorithm.is_hmac() != is_secret) {
         let message = if is_secret { "a `secret` verifies only HS256, HS384 and HS512" } else { "HMAC algorithms need a `secret`" };
-        let help = "a public key is no secret: with HMAC, everybody who knows it could sign tokens";
+        let help = "a public key is not a secret: with HMAC, everybody who knows it could sign tokens";
         r.problems.error(codes::CONTRADICTION, wrong.at, message).help(help);
         return None;
     }
@@ -530,7 +530,7 @@ pub(super) fn address(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> 
         (Some("http"), Some(host)) => !matches!(host, "localhost" | "127.0.0.1" | "[::1]"),
         _ => {
             r.problems
-                .error(codes::BAD_URL, written.at, format!("`{}` is no address", written.value))
+                .error(codes::BAD_URL, written.at, format!("`{}` is not an address", written.value))
                 .help("write it as in https://login.example.com/path");
             return None;
         }

@@ -70,7 +70,9 @@ fn delivery(table: &DeliverTable, r: &mut ConfigReader<'_>) -> Option<QueueDeliv
         problem.help("write `\"1h\"` or less");
     }
     if !table.path.starts_with('/') || table.path.parse::<PathAndQuery>().is_err() {
-        r.problems.error(codes::BAD_TEXT, table.path.at, format!("`{}` is no path", table.path.value)).help("write path = \"/messages\"");
+        r.problems
+            .error(codes::BAD_TEXT, table.path.at, format!("`{}` is not a path", table.path.value))
+            .help("write path = \"/messages\"");
     }
     Some(QueueDelivery {
         service: Arc::clone(&table.service.as_ref()?.value),

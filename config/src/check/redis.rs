@@ -17,7 +17,7 @@ fn server(address: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> RedisServer 
     let written = &*address.value;
     if !is_authority(written) {
         r.problems
-            .error(codes::BAD_ADDRESS, address.at, format!("`{written}` is no host with a port"))
+            .error(codes::BAD_ADDRESS, address.at, format!("`{written}` is not a host with a port"))
             .help("write it as \"redis.internal:6379\"");
     }
     let (host, port) = match written.rsplit_once(':') {

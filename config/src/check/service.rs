@@ -123,7 +123,7 @@ fn keyed_balance(table: BalanceTable, r: &mut ConfigReader<'_>) -> Option<Balanc
         (Some(key), None) if table.max_age.is_none() => return Some(BalancePolicy::Hash { key: key.value, bound: table.bound.0 }),
         (None, Some(name)) if !table.meta.is_written("bound") => {
             if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
-                let problem = r.problems.error(codes::BAD_TEXT, name.at, format!("`{}` is no name of a cookie", name.value));
+                let problem = r.problems.error(codes::BAD_TEXT, name.at, format!("`{}` is not a cookie name", name.value));
                 problem.help("write letters, digits, `-`, `_` and `.`, such as \"shop_endpoint\"");
             }
             return Some(BalancePolicy::Cookie { name: name.value, max_age_s: table.max_age.map(|age| age.as_secs().max(1)) });
@@ -152,7 +152,7 @@ fn base_path(table: &ServiceTable, r: &mut ConfigReader<'_>) -> Option<Arc<str>>
             && segment.split('%').skip(1).all(is_escape)
     };
     if !written.strip_prefix('/').is_some_and(|rest| rest.strip_suffix('/').unwrap_or(rest).split('/').all(is_segment)) {
-        let problem = r.problems.error(codes::BAD_TEXT, written.at, format!("`{}` is no base path", written.value));
+        let problem = r.problems.error(codes::BAD_TEXT, written.at, format!("`{}` is not a base path", written.value));
         problem.help("write a path without query, placeholders, `//` and `..`, such as \"/api/v1\"; escape other characters as in %20");
     }
     Some(written.value.clone())

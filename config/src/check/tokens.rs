@@ -23,7 +23,8 @@ pub(super) fn tokens(table: Option<Spanned<TokensTable>>, r: &mut ConfigReader<'
         path.catch_all.is_none() && path.segments.iter().all(|segment| matches!(segment, PathSegment::Literal(text) if !text.is_empty()))
     });
     if !is_plain {
-        let problem = r.problems.error(codes::BAD_PATH, path.at, format!("`{}` is no path at which callers could get tokens", path.value));
+        let problem =
+            r.problems.error(codes::BAD_PATH, path.at, format!("`{}` is not a path at which callers could get tokens", path.value));
         problem.help("write a path without captures and without a slash at its end, as in \"/auth\"");
     }
     if let Some(issuer) = &table.issuer {

@@ -92,7 +92,7 @@ impl ConfigValue for VersionSource {
             _ => None,
         };
         if source.is_none() {
-            let message = format!("`{text}` is no location for a version");
+            let message = format!("`{text}` is not a location for a version");
             let right = "use path, header:NAME, query:NAME or media_type";
             r.problems.error(codes::BAD_TEXT, node.at, message).help(right);
         }
@@ -119,7 +119,7 @@ impl ConfigValue for Moment {
         let is_day = !text.contains(['T', 't', ':', ' ']);
         let moment = if is_day { day(&text) } else { text.parse().ok() };
         if moment.is_none() {
-            let message = format!("`{text}` is no date");
+            let message = format!("`{text}` is not a date");
             r.problems.error(codes::BAD_TEXT, node.at, message).help("write it as 2026-09-01, or as 2026-09-01T12:00:00Z");
         }
         moment.map(Self)
@@ -140,7 +140,7 @@ impl ConfigValue for LinkTarget {
         let is_url = text.starts_with("https://") || text.starts_with("http://") || text.starts_with('/');
         if !is_url || !text.bytes().all(|byte| byte.is_ascii_graphic() && !b"<>\"\\^`{|}".contains(&byte)) {
             let right = "begin with https:// or /, and percent-encode other characters";
-            r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is no URL")).help(right);
+            r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is not a URL")).help(right);
             return None;
         }
         Some(Self(text.into()))

@@ -99,7 +99,7 @@ impl ConfigValue for CacheSharing {
                 Some(Self::Claim(name.into()))
             }
             _ => {
-                let problem = r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is no group of callers"));
+                let problem = r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is not a group of callers"));
                 problem.help("write \"caller\", \"client\", \"all\" or \"claim:NAME\"");
                 None
             }

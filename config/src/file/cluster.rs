@@ -102,7 +102,7 @@ impl ConfigValue for AdvertisedAddress {
         let read = bare.or_else(whole).filter(|read| read.port != Some(0));
         if read.is_none() {
             r.problems
-                .error(codes::BAD_ADDRESS, node.at, format!("`{text}` is no address that other nodes could reach"))
+                .error(codes::BAD_ADDRESS, node.at, format!("`{text}` is not an address that other nodes could reach"))
                 .help("write 192.0.2.7, 192.0.2.7:7900 or { env = \"POD_IP\" }; a name is not looked up here");
         }
         read
@@ -141,7 +141,7 @@ impl ConfigValue for SeedAddressValue {
         let seed = SeedAddress::parse(text);
         if seed.is_none() {
             r.problems
-                .error(codes::BAD_SEED, node.at, format!("`{text}` is no address of a node"))
+                .error(codes::BAD_SEED, node.at, format!("`{text}` is not the address of a node"))
                 .help("write \"host:port\", \"dns:name:port\" for every address of a name, or \"srv:_name._tcp.domain\"");
         }
         seed.map(Self)

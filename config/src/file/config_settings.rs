@@ -46,7 +46,7 @@ impl ConfigValue for TrialStage {
             Some(Self { scope, duration: parse_duration(duration).ok()? })
         });
         let Some(stage) = stage else {
-            let problem = r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is no stage of a trial"));
+            let problem = r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is not a stage of a trial"));
             problem.help("write `node` or `region` and a duration, as in \"node 10s\"");
             return None;
         };

@@ -154,7 +154,7 @@ impl ConfigValue for HttpUrl {
             r.texts.mark_secret(node.at);
         }
         r.problems
-            .error(codes::BAD_TEXT, node.at, format!("`{key}` is no address of a web service"))
+            .error(codes::BAD_TEXT, node.at, format!("`{key}` is not the URL of a web service"))
             .help("write https://host/path, without a user, a password and `#`");
         None
     }

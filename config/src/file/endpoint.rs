@@ -127,7 +127,7 @@ impl ConfigValue for EndpointTarget {
                     r.texts.mark_secret(at);
                     "an endpoint has no credentials".to_string()
                 } else if range.is_empty() || range == (0..text.len()) {
-                    format!("`{text}` is no endpoint")
+                    format!("`{text}` is not an endpoint")
                 } else {
                     format!("`{}` cannot stand in an endpoint", &text[range])
                 };
@@ -210,14 +210,14 @@ impl ConfigValue for HostChoice {
             "endpoint" => Some(Self::Endpoint),
             text if is_authority(text) => {
                 if let Some(meant) = Self::meant_keyword(text) {
-                    let message = format!("`{text}` is no keyword here, so endpoints get `Host: {text}`");
+                    let message = format!("`{text}` is not a keyword here, so endpoints get `Host: {text}`");
                     let help = format!("write \"{meant}\"; \"keep\" sends the caller's host, and \"endpoint\" the endpoint's own");
                     r.problems.warning(codes::UNKNOWN_NAME, node.at, message).help(help);
                 }
                 HeaderValue::from_str(text).ok().map(Self::Name)
             }
             text => {
-                let message = format!("`{text}` is no host");
+                let message = format!("`{text}` is not a host");
                 r.problems
                     .error(codes::BAD_HOST, node.at, message)
                     .help("write \"keep\", \"endpoint\", or a name such as \"shop.example.com\"");
@@ -276,7 +276,7 @@ impl ConfigValue for LookupName {
         } else {
             "write a name such as \"orders.shop.internal\", without a scheme or a port"
         };
-        r.problems.error(codes::BAD_HOST, node.at, format!("`{text}` is no name to look up")).help(help);
+        r.problems.error(codes::BAD_HOST, node.at, format!("`{text}` is not a name to look up")).help(help);
         None
     }
 }
@@ -293,7 +293,7 @@ impl ConfigValue for ServerName {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
         if !is_host(text) {
-            r.problems.error(codes::BAD_HOST, node.at, format!("`{text}` is no host")).help("write a name such as \"shop.example.com\"");
+            r.problems.error(codes::BAD_HOST, node.at, format!("`{text}` is not a host")).help("write a name such as \"shop.example.com\"");
             return None;
         }
         Some(Self(text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase().into()))

@@ -165,7 +165,7 @@ impl ConfigValue for ProbePath {
         let text = r.text(node, &Self::schema())?;
         // hyper would silently drop a fragment.
         if !text.starts_with('/') || text.contains('#') || text.parse::<http::uri::PathAndQuery>().is_err() {
-            let message = format!("`{text}` is no path that can be asked for");
+            let message = format!("`{text}` is not a path that can be requested");
             r.problems
                 .error(codes::BAD_TEXT, node.at, message)
                 .help("a path begins with a slash, and may have a query: \"/healthz?deep=no\"");
@@ -188,7 +188,7 @@ impl ConfigValue for ProbeHost {
         let text = r.text(node, &Self::schema())?;
         let host = if is_authority(text) { HeaderValue::from_str(text).ok() } else { None };
         if host.is_none() {
-            r.problems.error(codes::BAD_HOST, node.at, format!("`{text}` is no host")).help("write a name such as \"shop.example.com\"");
+            r.problems.error(codes::BAD_HOST, node.at, format!("`{text}` is not a host")).help("write a name such as \"shop.example.com\"");
         }
         host.map(Self)
     }
@@ -224,7 +224,7 @@ impl ConfigValue for StatusRangeValue {
             DeValue::String(text) => {
                 let range = Self::parse(text);
                 if range.is_none() {
-                    let problem = r.problems.error(codes::BAD_STATUS, node.at, format!("`{text}` is no range of statuses"));
+                    let problem = r.problems.error(codes::BAD_STATUS, node.at, format!("`{text}` is not a range of statuses"));
                     problem.help("write the first and the last one, as in \"200-299\", or a number");
                 }
                 range.map(Self)

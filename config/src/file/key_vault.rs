@@ -39,7 +39,7 @@ impl ConfigValue for VaultSecret {
         }
         let secret = Self::parse(text).map_err(|why| {
             r.problems
-                .error(codes::BAD_TEXT, node.at, format!("`{text}` is no secret of Key Vault: {why}"))
+                .error(codes::BAD_TEXT, node.at, format!("`{text}` is not a Key Vault secret: {why}"))
                 .help(format!("write {EXAMPLE}"));
         });
         let secret = secret.ok()?;

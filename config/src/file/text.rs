@@ -50,7 +50,7 @@ impl ConfigValue for FullMatchRegex {
                     regex::Error::CompiledTooBig(_) => "it would take more than 1 MiB".to_string(),
                     error => error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_string(),
                 };
-                r.problems.error(codes::BAD_REGEX, node.at, format!("this is no regular expression: {why}"));
+                r.problems.error(codes::BAD_REGEX, node.at, format!("this is not a regular expression: {why}"));
                 None
             }
         }
@@ -221,7 +221,7 @@ impl ConfigValue for RedirectTarget {
             let authority = &rest[..slash];
             if !matches!(scheme, "http" | "https") || !is_authority(authority) {
                 let right = "write it as https://host/path, or as a path alone";
-                r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is no location")).help(right);
+                r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is not a location")).help(right);
                 return None;
             }
             let (host, port) = match authority.rsplit_once(':') {
@@ -264,7 +264,7 @@ impl ConfigValue for PathPrefix {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
         if !text.starts_with('/') || text.len() < 2 || text.ends_with('/') {
-            let message = format!("`{text}` is no prefix");
+            let message = format!("`{text}` is not a prefix");
             r.problems.error(codes::BAD_TEXT, node.at, message).help("a prefix begins with a slash and ends without one: \"/api\"");
             return None;
         }

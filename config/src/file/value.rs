@@ -308,7 +308,7 @@ impl ConfigValue for IpNet {
             }
             None => {
                 r.problems
-                    .error(codes::BAD_NETWORK, node.at, format!("`{text}` is no network"))
+                    .error(codes::BAD_NETWORK, node.at, format!("`{text}` is not a network"))
                     .help("a network is an address and the length of its prefix, as in 10.0.0.0/8 or 2001:db8::/32");
                 None
             }
@@ -329,7 +329,7 @@ impl ConfigValue for SocketAddr {
         let port = text.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
         let port = port.map_or("8080".to_string(), |port| port.to_string());
         r.problems
-            .error(codes::BAD_ADDRESS, node.at, format!("`{text}` is no address to listen on"))
+            .error(codes::BAD_ADDRESS, node.at, format!("`{text}` is not an address to listen on"))
             .help(format!("write 127.0.0.1:{port} for this machine alone, 0.0.0.0:{port} for everyone, [::]:{port} for everyone by IPv6"));
         None
     }
@@ -350,7 +350,7 @@ impl ConfigValue for DnsServer {
         let usable = address.filter(|address| address.port() != 0 && !address.ip().is_unspecified());
         if usable.is_none() {
             r.problems
-                .error(codes::BAD_ADDRESS, node.at, format!("`{text}` is no address of a DNS server"))
+                .error(codes::BAD_ADDRESS, node.at, format!("`{text}` is not the address of a DNS server"))
                 .help("write its address, as in 10.0.0.10:53 or [2001:db8::10]:53; names are not looked up here");
         }
         usable.map(Self)

@@ -37,7 +37,7 @@ pub fn parse_inline_limit(text: &str, header_names: &mut HeaderNameLog) -> Resul
         [] => unreachable!("splitting a text gives at least one piece"),
     };
     let rate = Rate::parse(rate.0)
-        .map_err(|error| PatternError::new(codes::BAD_QUANTITY, rate.1.clone(), format!("`{}` is no rate", rate.0), error.0))?;
+        .map_err(|error| PatternError::new(codes::BAD_QUANTITY, rate.1.clone(), format!("`{}` is not a rate", rate.0), error.0))?;
     let burst = match burst {
         None => None,
         Some((number, range)) => match number.parse::<u64>() {
@@ -51,7 +51,7 @@ pub fn parse_inline_limit(text: &str, header_names: &mut HeaderNameLog) -> Resul
         [(word, range), ..] if *word != "per" => return wrong(range.clone(), format!("`per` is expected here, not `{word}`")),
         [(_, range)] => return wrong(range.clone(), "a key is missing behind `per`".to_string()),
         [_, _, (_, range), ..] => return wrong(range.start..text.len(), "keys are separated by commas, without spaces".to_string()),
-        _ => return wrong(0..text.len(), "this is no limit".to_string()),
+        _ => return wrong(0..text.len(), "this is not a limit".to_string()),
     };
     let mut key = Vec::new();
     let mut at = range.start;
@@ -84,7 +84,7 @@ pub fn parse_key_part(text: &str, header_names: &mut HeaderNameLog) -> Result<Ke
             "all" => wrong("`all` is only for limits, and stands alone".to_string()),
             _ => {
                 let near = crate::spelling::closest_match(text, ["client_ip", "client", "api_key", "host", "route"]);
-                wrong(format!("`{text}` is no key{}", near.map(|near| format!("; did you mean `{near}`?")).unwrap_or_default()))
+                wrong(format!("`{text}` is not a key{}", near.map(|near| format!("; did you mean `{near}`?")).unwrap_or_default()))
             }
         },
         Some((_, "")) => wrong(format!("`{text}` lacks a name after the colon")),
@@ -100,7 +100,7 @@ pub fn parse_key_part(text: &str, header_names: &mut HeaderNameLog) -> Result<Ke
             Ok(KeyPart::Cookie(name.into()))
         }
         Some(("path", name)) if path::is_capture_name(name) => Ok(KeyPart::Path(name.into())),
-        Some(_) => wrong(format!("`{text}` is no key")),
+        Some(_) => wrong(format!("`{text}` is not a key")),
     }
 }
 

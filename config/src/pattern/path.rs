@@ -116,7 +116,7 @@ fn parse_segment(text: &str, last: bool) -> Result<PathSegment, PatternError> {
         return Err(PatternError::new(codes::BAD_CAPTURE, all, format!("`{text}` means nothing as a segment"), help));
     }
     if let Some(name) = text.strip_prefix(':') {
-        return Err(PatternError::new(codes::BAD_CAPTURE, all, format!("`{text}` is no capture"), format!("write `{{{name}}}`")));
+        return Err(PatternError::new(codes::BAD_CAPTURE, all, format!("`{text}` is not a capture"), format!("write `{{{name}}}`")));
     }
     if text.is_empty() && !last {
         return Err(PatternError::new(

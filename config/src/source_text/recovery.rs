@@ -98,7 +98,7 @@ impl TomlError {
         let (message, help) = if self.is_duplicate() {
             (format!("`{word}` is written twice"), Some("remove one of them, or rename it".to_string()))
         } else if word.starts_with(|c: char| c.is_alphabetic()) && !self.message.contains("key") {
-            (format!("`{word}` is no value; a string needs quotes"), Some(format!("write \"{word}\"")))
+            (format!("`{word}` is not a value; a string needs quotes"), Some(format!("write \"{word}\"")))
         } else if self.message.starts_with("string values must be quoted") && word.is_empty() {
             ("a value is missing".to_string(), None)
         } else {
@@ -309,7 +309,7 @@ mod tests {
             &[
                 "1:4 a value is missing",
                 "2:2 key with no value, expected `=`",
-                "3:5 `nope` is no value; a string needs quotes",
+                "3:5 `nope` is not a value; a string needs quotes",
                 "4:1 unquoted keys cannot be empty, expected letters, numbers, `-`, `_`",
             ],
             &["d = 1"],

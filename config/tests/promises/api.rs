@@ -20,7 +20,7 @@ fn an_api_needs_versions_that_callers_can_name() {
         ("/{version}/orders", "[api.orders]\nfrom = \"path\"\n", "E1119", "has no version"),
         ("/orders", V1, "E2023", "this match has none"),
         ("/{version}/orders", &format!("[api.orders]\ndefault = \"v2\"\n{V1}"), "E2005", "there is no version `v2`; did you mean `v1`?"),
-        ("/{version}/orders", &format!("[api.orders]\nfrom = \"cookie:v\"\n{V1}"), "E1120", "no location for a version"),
+        ("/{version}/orders", &format!("[api.orders]\nfrom = \"cookie:v\"\n{V1}"), "E1120", "not a location for a version"),
         ("/{version}/orders", &format!("{V1}deprecated = 2026-09-01\nsunset = 2026-08-01\n"), "E2023", "ends before it is deprecated"),
         ("/{version}/orders", &format!("{V1}after_sunset = \"gone\"\n"), "E2023", "needs the day"),
         (
@@ -30,8 +30,8 @@ fn an_api_needs_versions_that_callers_can_name() {
             "is the same version as another one",
         ),
         ("/{version}/orders", &format!("[api.orders]\nfrom = \"query:v\"\n{V1}"), "W4", "lacks `path`"),
-        ("/{version}/orders", &format!("{V1}deprecated = \"soon\"\n"), "E1120", "`soon` is no date"),
-        ("/{version}/orders", &format!("{V1}docs = \"see <here>\"\n"), "E1120", "is no URL"),
+        ("/{version}/orders", &format!("{V1}deprecated = \"soon\"\n"), "E1120", "`soon` is not a date"),
+        ("/{version}/orders", &format!("{V1}docs = \"see <here>\"\n"), "E1120", "is not a URL"),
     ] {
         let found = problems(path, api);
         assert!(found.iter().any(|problem| problem.contains(code) && problem.contains(said)), "{code} {said}: {found:#?}");

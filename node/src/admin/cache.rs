@@ -77,7 +77,7 @@ impl AdminRequest<'_> {
         let mut tags = if order.all { all } else { Vec::new() };
         for tag in &order.tags {
             if tag.is_empty() || tag.contains(',') {
-                return Err(invalid(format!("`{tag}` is no tag: name each tag on its own")));
+                return Err(invalid(format!("`{tag}` is not a tag: name each tag on its own")));
             }
             tags.extend(documents.iter().map(|document| Tag::named(tag).within(None, *document)));
         }

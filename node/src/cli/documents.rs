@@ -140,7 +140,7 @@ pub(super) struct GetArgs {
     /// A revision from `shoal history`. Default: the revision that is currently served.
     revision: Option<String>,
     /// Write all files of the document into this directory, instead of printing its main file.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
     #[command(flatten)]
     node: ReadArgs,
@@ -409,7 +409,7 @@ pub(super) fn get(args: &GetArgs, context: &CliContext, terminal: &mut Terminal<
     let main = document.main.as_deref().unwrap_or_default();
     let count = document.files.as_ref().map_or(0, |files| files.len());
     if count > 1 && args.node.output == OutputFormat::Text {
-        writeln!(terminal.err, "this is {main}, one of {count} files; --to FOLDER writes all")?;
+        writeln!(terminal.err, "this is {main}, one of {count} files; --to DIR writes all")?;
     }
     let main_text = || match document.files.as_ref().and_then(|files| files.get(main)) {
         Some(DocumentFile::Text(text)) => text.clone(),

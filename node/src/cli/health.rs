@@ -45,7 +45,7 @@ pub(super) fn health(args: &Args, surroundings: &CliContext, terminal: &mut Term
         Some(url) => parse_url(url).map_err(|message| CliError::usage(message, URL_HELP))?,
     };
     let request = || Request::get(&path).body(Full::new(Bytes::new()));
-    let request = || request().map_err(|error| CliError::usage(format!("this is no URL: {error}"), URL_HELP));
+    let request = || request().map_err(|error| CliError::usage(format!("this is not a URL: {error}"), URL_HELP));
     let world = &*surroundings.world;
     let local = address.is_local() && args.ca.is_none();
     let trust = if local { CertificateTrust::Local } else { CertificateTrust::Authorities(args.ca.as_deref()) };

@@ -310,7 +310,7 @@ fn usage_text(status: &LimitKeyStatus) -> String {
         line("", "a region cannot be reached: this one admits only its share".into());
     }
     for region in cluster.regions.iter().flatten() {
-        line("", format!("{}: admitted {}, heard {} ago", region.region, region.admitted, format_duration(region.age_ms)));
+        line("", format!("{}: admitted {}, reported {} ago", region.region, region.admitted, format_duration(region.age_ms)));
     }
     out
 }
@@ -365,7 +365,7 @@ mod tests {
              here     eu-1: admitted 37 of 90, 3 left, may admit 20.0/s\n\
              cluster  admitted 61 in 4s, at most 12 more; owned by eu-2\n         \
              a region cannot be reached: this one admits only its share\n         \
-             us: admitted 24, heard 90ms ago\n"
+             us: admitted 24, reported 90ms ago\n"
         );
         let callers = json!([
             { "key": ["192.0.2.1", "#01020304"], "refused": 12, "at_least": 12 },

@@ -9,7 +9,7 @@ use std::{io, path::PathBuf};
 #[command(after_help = "To read the first page: shoal man | man -l -")]
 pub(super) struct Args {
     /// Write a man page for each command into this directory, which must exist. Without this option, the main page is printed.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
 }
 

@@ -13,7 +13,7 @@ pub(super) struct Args {
     config: Option<PathBuf>,
     /// The node's `[node] state_dir`. If the configuration file is missing or has errors, the node starts with the last good configuration,
     /// which is stored there.
-    #[arg(long, value_name = "FOLDER", env = "SHOAL_STATE_DIR")]
+    #[arg(long, value_name = "DIR", env = "SHOAL_STATE_DIR")]
     state_dir: Option<PathBuf>,
     /// A token from `shoal cluster token`, for a node that is not a member yet. It takes precedence over the token in the file.
     #[arg(long, value_name = "TOKEN", env = "SHOAL_JOIN_TOKEN", hide_env_values = true)]

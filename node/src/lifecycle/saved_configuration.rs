@@ -135,7 +135,7 @@ mod tests {
 
         let saved: SavedConfiguration = serde_json::from_slice(&saved.to_json()).expect("it is JSON");
         for name in ["shoal.toml", "routes.d/a.toml"] {
-            write(name, "this is no configuration");
+            write(name, "this is not a configuration");
         }
         let again = saved.clone().load(world.disk(), Arc::default()).gateway.expect("it was good");
         assert_eq!((again.revision, again.routes.len()), (gateway.revision, 1));

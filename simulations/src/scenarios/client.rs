@@ -76,5 +76,5 @@ impl<'a> AdminClient<'a> {
 
 /// A list in a response of the admin API: the value itself, or its `items`.
 pub(super) fn listed(value: &Value) -> Result<&Vec<Value>, AdminError> {
-    value.as_array().or_else(|| value["items"].as_array()).ok_or_else(|| format!("{value} is no list").into())
+    value.as_array().or_else(|| value["items"].as_array()).ok_or_else(|| format!("{value} is not a list").into())
 }

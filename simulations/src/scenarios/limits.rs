@@ -378,7 +378,7 @@ impl MeasurementTable<'_> {
     }
     /// Two of three regions cannot reach each other, or only in one direction. The third relays their messages.
     fn cut_in_part(&mut self) {
-        for (what, one_way) in [("two of three regions do not hear each other", false), ("one does not hear another one", true)] {
+        for (what, one_way) in [("two of three regions cannot reach each other", false), ("one cannot reach another one", true)] {
             let mut cluster = self.cluster(30, 3, RELIABLE);
             let load = evenly(3_000.0, 30);
             cluster.run(seconds(10.0), &load);

@@ -31,7 +31,7 @@ pub fn request_faults(head: &Head) -> Vec<String> {
     }
     for name in ["keep-alive", "proxy-connection", "proxy-authorization", "proxy-authenticate", "http2-settings", "trailer", "expect"] {
         if head.fields.has(name) {
-            fault(format!("{name}, which is no endpoint's business"));
+            fault(format!("{name}, which is not an endpoint's business"));
         }
     }
     for te in head.fields.all("te") {

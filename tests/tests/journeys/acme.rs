@@ -174,9 +174,9 @@ fn the_check_names_what_an_order_needs() {
         ("a.test", "*.a.test", "DNS-01"),
         ("a.test", "10.0.0.1", "it is an address"),
         ("a.test", "bücher.test", "xn--"),
-        ("a.test", "https://a.test", "no host name"),
+        ("a.test", "https://a.test", "not a host name"),
         ("[\"a.test\"]", "[]", "TLS needs a certificate"),
-        ("accept_terms", "contact = \"ops\"\naccept_terms", "no e-mail address"),
+        ("accept_terms", "contact = \"ops\"\naccept_terms", "not an e-mail address"),
         ("token =", "tls = { acme = \"a.test\" }\ntoken =", "not for [admin]"),
     ] {
         let problems = read(&whole.replace(written, instead)).expect_err(expected);

@@ -67,6 +67,6 @@ async fn deliveries_get_the_base_path_once_and_probes_do_not() {
 fn a_base_path_is_a_plain_path() {
     for base in ["", "api", "/a//b", "//", "/a/..", "/a?b", "/{id}", "/a b", "/a%2"] {
         let problems = read(&service("http://127.0.0.1:1", &format!("base_path = \"{base}\""))).expect_err(base);
-        assert!(problems.contains("is no base path"), "{problems}");
+        assert!(problems.contains("is not a base path"), "{problems}");
     }
 }

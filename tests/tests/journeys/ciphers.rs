@@ -52,7 +52,7 @@ fn the_check_says_why_a_suite_cannot_be_had() {
         ("ECDHE-RSA-AES128-GCM-SHA256:DHE-RSA-AES128-GCM-SHA256", "only with ECDHE"),
         ("TLS_RSA_WITH_AES_128_GCM_SHA256", "no forward secrecy"),
         ("ECDHE-RSA-AES128-SHA256", "only with AES-GCM"),
-        ("ECDHE-RSA-AES129-GCM-SHA256", "no cipher suite that shoal knows"),
+        ("ECDHE-RSA-AES129-GCM-SHA256", "not a cipher suite that shoal knows"),
         ("TLS_AES_128_GCM_SHA256", "min = \"1.3\""),
         ("", "ciphers"),
     ] {

@@ -107,7 +107,7 @@ async fn each_kind_of_token_is_accepted_or_refused_with_its_own_code() {
         ("a key of personal accounts", "/", consumers.sign(&v2(json!({}))), (401, "E4011")),
         ("a key of another cloud", "/", us.sign(&v2(json!({}))), (401, "E4011")),
         ("any organisation", "/anyone", key.sign(&v2(of(OTHER_TENANT))), good),
-        ("a personal account is no organisation", "/anyone", consumers.sign(&v2(of(PERSONAL))), (401, "E4011")),
+        ("a personal account is not an organisation", "/anyone", consumers.sign(&v2(of(PERSONAL))), (401, "E4011")),
         ("a personal account where it is named", "/personal", consumers.sign(&v2(of(PERSONAL))), good),
         ("US government, version 2", "/us", us.sign(&v2(iss(format!("https://login.microsoftonline.us/{TENANT}/v2.0")))), good),
         ("US government, version 1", "/us", us.sign(&v1(json!({}))), good),

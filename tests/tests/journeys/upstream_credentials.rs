@@ -174,7 +174,7 @@ async fn azures_variables_are_checked_and_shown_and_change_no_revision() {
     assert_eq!(shown(&pod), serde_json::json!({ "authority": "https://login.test", "token_file": "/wi/a17/token" }));
     assert!(shown(&unset).is_null());
     assert_eq!(pod.revision, unset.revision);
-    assert!(with("", "ftp://login.test").is_err_and(|problems| problems.contains("`AZURE_AUTHORITY_HOST` is no address")));
+    assert!(with("", "ftp://login.test").is_err_and(|problems| problems.contains("`AZURE_AUTHORITY_HOST` is not the URL")));
 }
 
 #[tokio::test]
@@ -219,7 +219,7 @@ async fn a_header_that_a_route_sets_comes_first() {
 #[tokio::test]
 async fn without_a_token_callers_get_503_and_operators_the_reason() {
     let origin = Origin::ok().await;
-    let refusal = r#"{"error":"invalid_client","error_description":"0123456789abcdef0123456789abcdef is no secret of mine"}"#;
+    let refusal = r#"{"error":"invalid_client","error_description":"0123456789abcdef0123456789abcdef is not a secret of mine"}"#;
     let tokens = Origin::saying("401 Unauthorized", refusal).await;
     let text = with_credentials(&origin, &oauth(&tokens)) + "[admin]\nbind = \"127.0.0.1:0\"\n" + &listener("");
     let gateway = Gateway::start(&text).await;
@@ -231,7 +231,7 @@ async fn without_a_token_callers_get_503_and_operators_the_reason() {
     let shown = ask(admin, format!("GET /v1/upstreams HTTP/1.1\r\nhost: {admin}\r\nauthorization: Bearer {token}\r\n\r\n")).await;
     let state = &shown.json()[0]["credentials"];
     assert_eq!(state["token"], "missing");
-    assert_eq!(state["last_error"]["what"], "it answers with status 401: invalid_client: •••• is no secret of mine");
+    assert_eq!(state["last_error"]["what"], "it answers with status 401: invalid_client: •••• is not a secret of mine");
     assert!(!shown.text().contains(TOKEN));
     assert_eq!((origin.count(), tokens.count()), (0, 1), "a request that is refused for its content is not repeated at once");
 }

@@ -371,7 +371,7 @@ fn tree() -> BTreeSet<String> {
         }
         _ => walk(root(), &mut paths),
     }
-    assert!(paths.contains("Cargo.toml"), "{} is no shoal workspace", root().display());
+    assert!(paths.contains("Cargo.toml"), "{} is not a shoal workspace", root().display());
     paths
 }
 

@@ -31,7 +31,7 @@ impl<'t> CompactToken<'t> {
     }
 
     pub(crate) fn parse_of_any_length(token: &'t [u8]) -> Result<Self, TokenRefusal> {
-        let text = str::from_utf8(token).map_err(|_| TokenRefusal::Malformed("it is no text"))?;
+        let text = str::from_utf8(token).map_err(|_| TokenRefusal::Malformed("it is not text"))?;
         let (signed, signature) = text.rsplit_once('.').ok_or(NOT_COMPACT)?;
         let (header, payload) = signed.split_once('.').ok_or(NOT_COMPACT)?;
         if payload.contains('.') {

@@ -57,7 +57,7 @@ impl KeySet {
     /// Reads a public key or a certificate in PEM.
     pub fn from_pem(pem: &[u8]) -> Result<Self, String> {
         let key = DecodingKey::from_rsa_pem(pem).or_else(|_| DecodingKey::from_ec_pem(pem)).or_else(|_| DecodingKey::from_ed_pem(pem));
-        let key = key.map_err(|_| "it is no public key in PEM")?;
+        let key = key.map_err(|_| "it is not a PEM public key")?;
         Ok(match key_material::check_der(&key) {
             Ok(()) => Self::of_one(key),
             Err(why) => Self { keys: Vec::new(), unused: vec![UnusedKey { id: None, why }] },

@@ -39,7 +39,7 @@ impl TokenRefusal {
     /// Returns the error message for callers. It reveals nothing that the token's owner cannot read in the token.
     pub fn caller_text(&self) -> &'static str {
         match self {
-            Self::Malformed(_) => "the token is no signed JWT that this address accepts",
+            Self::Malformed(_) => "the token is not a signed JWT that this address accepts",
             Self::Algorithm(_) => "the algorithm of the token is not accepted",
             Self::UnknownKey(_) | Self::Signature => "the signature of the token is not valid",
             Self::UnusedKey(_) => "the token is signed with a key that is not accepted",

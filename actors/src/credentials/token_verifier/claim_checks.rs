@@ -46,7 +46,7 @@ fn seconds(claims: &Claims, name: &'static str) -> Result<Option<u64>, TokenRefu
             Some(seconds) => Ok(Some(seconds)),
             None => Err(TokenRefusal::Malformed("a date in it is negative")),
         },
-        Some(_) => Err(TokenRefusal::Malformed("a date in it is no number")),
+        Some(_) => Err(TokenRefusal::Malformed("a date in it is not a number")),
     }
 }
 

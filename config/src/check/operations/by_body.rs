@@ -107,7 +107,7 @@ fn check_name(name: &Spanned<Arc<str>>, index: usize, table: &RouteTable, r: &mu
         r.problems.error(codes::OUT_OF_RANGE, name.at, format!("a route has at most {OPERATIONS_MAX} such operations")).help("use \"*\"");
     }
     if name.is_empty() || name.len() > NAME_MAX || name.contains(char::is_control) || name.trim() != &*name.value {
-        let problem = r.problems.error(codes::BAD_TEXT, name.at, "this is no name of an operation");
+        let problem = r.problems.error(codes::BAD_TEXT, name.at, "this is not an operation name");
         problem.help(format!("write the value as callers send it, in at most {NAME_MAX} bytes"));
     } else if name.contains('*') && name.len() > 1 {
         r.problems.error(codes::BAD_TEXT, name.at, "`*` stands alone, for all other values").help("write each name in full");

@@ -156,7 +156,7 @@ fn broker_of_url(url: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Br
     let why = match broker {
         Some(broker) if matches!(&*scheme, "amqp" | "amqps" | "sb") && !broker.address.is_empty() => return Some(broker),
         Some(broker) if broker.address.is_empty() => "names no queue",
-        _ => "is no address of a broker for AMQP",
+        _ => "is not the address of an AMQP broker",
     };
     let help = "write it as \"amqps://rabbit.internal/queues/orders\" or \"amqps://NAMESPACE.servicebus.windows.net/orders\"";
     r.problems.error(codes::BAD_ADDRESS, url.at, format!("`{}` {why}", url.value)).help(help);
@@ -192,7 +192,7 @@ fn read_connection_string(text: &str, entity: Option<&str>, table: &str) -> Resu
     let broker = endpoint.and_then(|url| broker_at(&url, has_tls, value("EntityPath").or(entity).unwrap_or(table)));
     let (name, key) =
         value("SharedAccessKeyName").zip(value("SharedAccessKey")).ok_or("needs `SharedAccessKeyName` and `SharedAccessKey`")?;
-    Ok((broker.ok_or("has an `Endpoint` that is no address")?, AmqpSignIn::SharedKey { name: name.into(), key: Secret::new(key) }))
+    Ok((broker.ok_or("has an `Endpoint` that is not an address")?, AmqpSignIn::SharedKey { name: name.into(), key: Secret::new(key) }))
 }
 
 #[cfg(test)]

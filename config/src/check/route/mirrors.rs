@@ -47,7 +47,7 @@ pub(super) fn of_route(
 
 fn mirror(service: ServiceName, table: &MirrorTable, r: &mut ConfigReader<'_>) -> Mirror {
     for method in table.methods.0.iter().filter(|method| !is_method(method)) {
-        let problem = r.problems.error(codes::BAD_TEXT, method.at, format!("`{}` is no method", method.value));
+        let problem = r.problems.error(codes::BAD_TEXT, method.at, format!("`{}` is not a method", method.value));
         problem.help("write each in capitals, as in methods = [\"GET\", \"POST\"]");
     }
     if table.methods.0.is_empty() && table.meta.has_valid(&["methods"]) {

@@ -122,7 +122,7 @@ impl ConfigValue for BodyValidation {
         let hash = hash_with(files.hash, &formats);
         let schema = r.compiled.schemas.get(&hash).cloned().map_or_else(|| BodySchema::of_files(&files, &formats).map(Arc::new), Ok);
         let report = |why| {
-            let problem = r.problems.error(codes::BAD_SCHEMA, at, format!("`{file}` is no JSON Schema that can be used: {why}"));
+            let problem = r.problems.error(codes::BAD_SCHEMA, at, format!("`{file}` is not a usable JSON Schema: {why}"));
             problem.help("correct it; `$schema` names its draft if that is not 2020-12");
         };
         let schema = schema.map_err(report).ok()?;

@@ -176,7 +176,7 @@ impl ConfigValue for FilesChoice {
                 let fallback = table.fallback.as_ref().and_then(|fallback| file_below(fallback, r));
                 for ending in table.endings.0.iter().filter(|ending| !ending.starts_with('.') || ending.contains('/')) {
                     r.problems
-                        .error(codes::BAD_PATH, ending.at, format!("`{}` is no ending", ending.value))
+                        .error(codes::BAD_PATH, ending.at, format!("`{}` is not a file extension", ending.value))
                         .help("write it as in \".html\"");
                 }
                 let endings = table.endings.0.iter().map(|ending| Arc::clone(ending)).collect();
@@ -214,7 +214,7 @@ fn file_header(name: &Spanned<SharedStr>, r: &mut ConfigReader<'_>) -> Option<He
 fn file_below(written: &Spanned<SharedStr>, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     let path = written.strip_prefix('/').unwrap_or(written);
     if path.split('/').any(|name| name.is_empty() || name.starts_with('.')) {
-        let problem = r.problems.error(codes::BAD_PATH, written.at, format!("`{}` is no file that is served", written.value));
+        let problem = r.problems.error(codes::BAD_PATH, written.at, format!("`{}` is not a file that is served", written.value));
         problem.help("write a file within the directory whose name does not begin with a dot, such as \"index.html\"");
         return None;
     }

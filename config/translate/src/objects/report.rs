@@ -174,7 +174,7 @@ fn report(translator: &Translator, global: Option<config_map::GlobalSettings>) -
     let mut report = ObjectReport { text: String::new(), lines: Vec::new(), all: 0, working: 0, is_same: true };
     write_comment(
         &mut report.text,
-        "What shoal would make of these objects. It reads them from Kubernetes, so this is no file for a node.",
+        "What shoal would make of these objects. It reads them from Kubernetes, so this is not a file for a node.",
     );
     if let Some(global) = global {
         report.add(&global.key, &global.problems);

@@ -201,7 +201,7 @@ fn check_key(key: &str, user: ObjectKind) -> Result<(), String> {
     }
     let help = closest_match(key, known.iter().copied())
         .map_or_else(|| format!("it can have {}", known.join(", ")), |it| format!("did you mean `{it}`?"));
-    Err(format!("`{key}` is no key for the settings of a {}; {help}", user.name()))
+    Err(format!("`{key}` is not a key for the settings of a {}; {help}", user.name()))
 }
 
 fn check_definition(kind: &str, name: &str, table: &Table, user: &ObjectKey, cx: &Context<'_>) -> Result<(), String> {
@@ -227,7 +227,7 @@ fn check_definition(kind: &str, name: &str, table: &Table, user: &ObjectKey, cx:
 /// Refuses an address that may be a Service of another namespace, or the node itself, unless the node allows it.
 pub(super) fn check_url(url: &str, user: &ObjectKey, cx: &Context<'_>) -> Result<(), String> {
     let host = url.parse::<http::Uri>().ok().and_then(|url| Some(url.host()?.trim_end_matches('.').to_ascii_lowercase()));
-    let host = host.ok_or_else(|| format!("`{url}` is no URL"))?;
+    let host = host.ok_or_else(|| format!("`{url}` is not a URL"))?;
     let labels: Vec<&str> = host.split('.').collect();
     let is_public = match labels[..] {
         [_, namespace, "svc", ..] => *namespace == *user.namespace,

@@ -135,7 +135,7 @@ pub(super) fn forward_target<'a>(
     if transform::wants_raw_query(service, route, checked)
         && let Some(sent) = uri.query()
     {
-        path = request_target::with_raw_query(path, sent).map_err(|_| Rejection::BadTarget("the query is no query"))?;
+        path = request_target::with_raw_query(path, sent).map_err(|_| Rejection::BadTarget("the query is not valid"))?;
     }
     if let Err(too_large) = transform::check_declared_length(route, declared_length)
         && !grpc_call::is_exempt_from_max_body(route, service, parts, &path)

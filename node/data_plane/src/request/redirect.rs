@@ -79,7 +79,7 @@ pub(super) fn location_header(mut location: String, keep_query: bool, checked: &
         location.push('?');
         location.push_str(&checked.query);
     }
-    HeaderValue::try_from(location).map_err(|_| Rejection::BadTarget("the location is no URI"))
+    HeaderValue::try_from(location).map_err(|_| Rejection::BadTarget("the location is not a URI"))
 }
 
 pub(crate) fn response(status: u16, location: HeaderValue) -> Response<ResponseBody> {

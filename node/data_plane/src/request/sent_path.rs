@@ -182,7 +182,7 @@ impl ReadRequest<'_> {
         if let Some(operations) = &route.operations {
             match routing::find_operation(operations, route, &NormalPath::of_reading(reading), parts) {
                 Ok(position) => route = position.map_or(route, |position| &operations.routes[position]),
-                Err(_) => return Ok(Some("is no operation of the OpenAPI document".into())),
+                Err(_) => return Ok(Some("is not an operation of the OpenAPI document".into())),
             }
         }
         if route.id != live.route.id {

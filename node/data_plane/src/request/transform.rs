@@ -72,7 +72,7 @@ pub(crate) fn upstream_path(template: &TemplateContext<'_>, uri: &Uri) -> Result
         text.push('?');
         text.push_str(query);
     }
-    PathAndQuery::try_from(text).map_err(|_| Rejection::BadTarget("the rewritten path is no path"))
+    PathAndQuery::try_from(text).map_err(|_| Rejection::BadTarget("the rewritten path is not valid"))
 }
 
 /// The path for the endpoint, without a query.

@@ -49,7 +49,7 @@ impl InheritedSockets {
     pub fn find_unfit(&self, configured: &[SocketAddr]) -> Option<UnfitSocket> {
         if let Some(descriptor) = self.unusable.first() {
             return Some(UnfitSocket {
-                message: format!("the inherited descriptor {descriptor} is no TCP socket"),
+                message: format!("the inherited descriptor {descriptor} is not a TCP socket"),
                 help: "write only lines such as `ListenStream=0.0.0.0:443` into the socket unit".into(),
             });
         }

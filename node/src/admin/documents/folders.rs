@@ -44,7 +44,7 @@ impl AdminRequest<'_> {
             documents.into_iter().map(|(name, files)| (name, Some(files))).chain(remove.into_iter().map(|name| (name, None)))
         {
             check_name(&name)?;
-            let decoded = files.map(|files| files.decode().ok_or_else(|| invalid(format!("a file of `{name}` is no valid base64"))));
+            let decoded = files.map(|files| files.decode().ok_or_else(|| invalid(format!("a file of `{name}` is not valid base64"))));
             let content = decoded.transpose()?.map(checked).transpose()?;
             let served = current.merged.list.version(&name);
             let revision = served.filter(|served| served.content.is_some()).map_or(NO_REVISION.into(), |served| served.revision.short());

@@ -17,7 +17,7 @@ use std::{
     sync::Arc,
 };
 
-const INDEX_HEAD: &str = "# The documents that `shoal apply` takes from this folder. A new one needs only `file`.\n\n";
+const INDEX_HEAD: &str = "# The documents that `shoal apply` takes from this directory. A new one needs only `file`.\n\n";
 
 /// The file that lists each file written by the last export, in the format of `sha256sum`.
 const WRITTEN: &str = ".shoal-export";

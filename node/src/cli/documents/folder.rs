@@ -1,4 +1,4 @@
-//! `shoal apply FOLDER` and `shoal diff FOLDER`: the documents that a folder lists are one change.
+//! `shoal apply DIR` and `shoal diff DIR`: the documents that a directory lists are one change.
 
 use super::{ApplyArgs, DOCUMENTS, DiffArgs, DraftArgs, Target, text};
 use crate::cli::{CliContext, CliError, Exit, Terminal, admin_client::AdminClient, error};
@@ -65,7 +65,7 @@ fn read(args: &DraftArgs, admin: &AdminClient, context: &CliContext, terminal: &
     }
     let file = args.file.join(INDEX);
     let unreadable = |why: String| {
-        let help = Some("`shoal config export FOLDER` writes it; each document is [NAME] with file = \"NAME/main-file.toml\"".into());
+        let help = Some("`shoal config export DIR` writes it; each document is [NAME] with file = \"NAME/main-file.toml\"".into());
         CliError { exit: Exit::Errors, code: error::NO_FILE, message: format!("{} cannot be read: {why}", file.display()), help }
     };
     let bytes = context.world.disk().read(&file).map_err(|error| unreadable(error.to_string()))?;

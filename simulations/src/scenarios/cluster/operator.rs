@@ -195,7 +195,7 @@ impl ClusterOperator {
     }
 
     fn views(&self, views: &Value) -> Result<Views, AdminError> {
-        let text = |value: &Value| value.as_str().map(str::to_owned).ok_or_else(|| format!("{value} is no text"));
+        let text = |value: &Value| value.as_str().map(str::to_owned).ok_or_else(|| format!("{value} is not text"));
         let mut cells = Vec::new();
         for row in listed(&views["views"])? {
             let by = text(&row["by"])?;

@@ -128,7 +128,7 @@ impl Operator {
             "roll-back" => self.roll_back(team).await,
             "rotate" => self.rotate(team).await,
             VIEW => self.view().await,
-            unknown => unreachable!("{unknown} is no action"),
+            unknown => unreachable!("{unknown} is not an action"),
         }
         sleep(PAUSE / 2).await;
         let mut ledger = self.ledger.lock();

@@ -20,12 +20,12 @@ pub(crate) struct Scene {
 pub(crate) const SCENES: [Scene; 24] = [
     Scene {
         name: "partition",
-        about: "Two regions do not hear each other for half a minute",
+        about: "Two regions cannot reach each other for half a minute",
         write: |script| script.during(15, 45, script.apart(0, 1)),
     },
     Scene {
         name: "islands",
-        about: "No region hears any other for half a minute",
+        about: "No region can reach any other for half a minute",
         write: |script| {
             for one in 0..script.plan.regions() {
                 for two in one + 1..script.plan.regions() {
@@ -149,7 +149,7 @@ pub(crate) const SCENES: [Scene; 24] = [
     },
     Scene {
         name: "written-alone",
-        about: "One node after the other is cut off, is given orders, and loses power before anybody has heard of them",
+        about: "One node after the other is cut off, is given orders, and loses power before any other node has received them",
         write: |script| {
             for (node, at) in (0..script.plan.nodes.len()).zip((15..).step_by(24)) {
                 let one = [script.plan.nodes[node]];
@@ -171,7 +171,7 @@ pub(crate) const SCENES: [Scene; 24] = [
     },
     Scene {
         name: "bans",
-        about: "Callers reach the threshold of each ban at all nodes in turn, before and while two regions do not hear each other",
+        about: "Callers reach the threshold of each ban at all nodes in turn, before and while two regions cannot reach each other",
         write: |script| script.during(guessers::CUT.0, guessers::CUT.1, script.apart(0, 1)),
     },
     Scene {

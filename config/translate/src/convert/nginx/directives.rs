@@ -116,7 +116,7 @@ const LOST: &[(&str, &str)] = &[
     ("stream mail", "shoal proxies only HTTP"),
     ("ssl_stapling ssl_stapling_verify", "shoal staples no OCSP responses"),
     ("stub_status", "shoal has metrics and `shoal requests` in its place"),
-    ("autoindex autoindex_exact_size autoindex_localtime autoindex_format", "folders are never listed"),
+    ("autoindex autoindex_exact_size autoindex_localtime autoindex_format", "directories are never listed"),
     ("mirror mirror_request_body", "write `mirror` with a service"),
     ("brotli brotli_types brotli_comp_level", "`compress = true` has Brotli"),
     ("http3 quic_retry quic_gso quic_bpf", "shoal has no HTTP/3"),

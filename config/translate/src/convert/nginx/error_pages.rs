@@ -109,8 +109,10 @@ impl<'a> Converter<'a> {
         // shoal does not start without a file that its configuration names.
         let content = self.source.read(Path::new(&file)).ok();
         if !content.is_some_and(|content| content.len() <= PAGE_MAX && std::str::from_utf8(&content).is_ok()) {
-            self.ledger
-                .differs(origin, &format!("{file} is no text of up to 256 KiB on this machine, so errors have shoal's body; see `errors`"));
+            self.ledger.differs(
+                origin,
+                &format!("{file} is not text of up to 256 KiB on this machine, so errors have shoal's body; see `errors`"),
+            );
             return None;
         }
         self.ledger.converted(origin);

@@ -16,7 +16,7 @@ impl<'a> Converter<'a> {
             if let Some(directive) = way.location.directive
                 && behind.is_none()
             {
-                self.ledger.differs(&directive.origin, "it has no `root`, and shoal has no default folder");
+                self.ledger.differs(&directive.origin, "it has no `root`, and shoal has no default directory");
             }
             return behind.unwrap_or_else(|| (way.clone(), self.status(way, 404)));
         };
@@ -34,7 +34,7 @@ impl<'a> Converter<'a> {
             }
             return behind.unwrap_or_else(|| (way.clone(), Keys::new()));
         };
-        self.ledger.differs(&root.origin, "a folder without an index counts as missing, as do names that begin with a dot");
+        self.ledger.differs(&root.origin, "a directory without an index counts as missing, as do names that begin with a dot");
         self.ledger.differs(&root.origin, "files have shoal's content types, and `application/octet-stream` in place of `default_type`");
         let mut files = json!({ "folder": text(&folder) });
         let index = self.index(way, try_files, root, guards);
@@ -141,11 +141,11 @@ impl<'a> Converter<'a> {
                 all.location_of(&path[..path.len() - name.len()]).is_some_and(|it| it.directive.map(|it| &it.origin) == own)
             };
             if deeper.iter().any(|path| is_own_folder(path, self) && !self.serves_alike(way, path, root, guards)) {
-                self.ledger.differs(&index.unwrap_or(root).origin, "a folder whose index belongs to another location counts as missing");
+                self.ledger.differs(&index.unwrap_or(root).origin, "a directory whose index belongs to another location counts as missing");
             }
             return name;
         }
-        self.ledger.lost(&index.unwrap_or(root).origin, "folders get no index here, because another location has that file");
+        self.ledger.lost(&index.unwrap_or(root).origin, "directories get no index here, because another location has that file");
         ""
     }
 
@@ -179,7 +179,7 @@ impl<'a> Converter<'a> {
             files["endings"] = endings.into();
         }
         if tried.iter().any(|it| it.starts_with("$uri/i")) && !tried.contains(&"$uri/") {
-            self.ledger.differs(&directive.origin, "a folder without its slash is redirected before its index is served");
+            self.ledger.differs(&directive.origin, "a directory without its slash is redirected before its index is served");
         }
         if let Some(fallback) = fallback {
             self.fallback(way, (directive, fallback), root, guards, files);

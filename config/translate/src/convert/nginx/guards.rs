@@ -95,7 +95,7 @@ impl<'a> Converter<'a> {
             let (own, earlier) = if is_allow { (&mut allowed, &denied) } else { (&mut denied, &allowed) };
             match networks::parse([&*written]).and_then(|network| networks::without_all(network, earlier)) {
                 Some(rest) if is_allow || variables.is_empty() => own.extend(rest),
-                _ => self.ledger.close(&line.origin, "it is no network that can be set apart from those before it"),
+                _ => self.ledger.close(&line.origin, "it is not a network that can be set apart from those before it"),
             }
         }
         Some(if denied.is_empty() { Keys::new() } else { vec![("deny", texts(&denied))] })

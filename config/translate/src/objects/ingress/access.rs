@@ -178,6 +178,6 @@ impl Access {
 fn exempt_networks(lists: &Table) -> Result<Value, String> {
     let read = |key: &str| networks::parse(lists.get(key).into_iter().flat_map(|entry| texts(&entry.value)));
     let exempt = read("allow").zip(read("deny")).and_then(|(allowed, denied)| networks::without_all(allowed, &denied));
-    let exempt = exempt.ok_or("a `source-range` has something that is no network")?;
+    let exempt = exempt.ok_or("a `source-range` has something that is not a network")?;
     Ok(exempt.iter().map(ToString::to_string).collect())
 }

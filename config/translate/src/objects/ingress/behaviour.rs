@@ -231,7 +231,7 @@ impl Behaviour {
             let (valid, invalid): (Vec<_>, Vec<_>) = written.partition(|origin| values::is_origin(origin));
             if !is_any {
                 for origin in &invalid {
-                    cx.note(Reason::NoEffect, format!("`{origin}` in `cors-allow-origin` has no effect: it is no origin"));
+                    cx.note(Reason::NoEffect, format!("`{origin}` in `cors-allow-origin` has no effect: it is not an origin"));
                 }
             }
             keys.set("cors.origins", if is_any { vec!["*".into()] } else { valid });

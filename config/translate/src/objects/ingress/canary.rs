@@ -127,6 +127,6 @@ pub(super) fn report(key: &ObjectKey, ingress: &Ingress, cx: &Context<'_>) {
     }
     let annotations = Annotations::of(ingress);
     if annotations.get("canary-weight").is_some() && annotations.number("canary-weight").is_none() {
-        cx.note(Reason::NoEffect, "`canary-weight` has no effect: it is no whole number");
+        cx.note(Reason::NoEffect, "`canary-weight` has no effect: it is not a whole number");
     }
 }

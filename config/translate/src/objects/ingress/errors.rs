@@ -36,7 +36,7 @@ impl CustomErrors {
         for written in annotations.list("custom-http-errors") {
             match written.parse() {
                 Ok(status @ 400..600) => errors.statuses.push(status),
-                _ => cx.note(Reason::NoEffect, format!("`{written}` in `custom-http-errors` has no effect: it is no status of an error")),
+                _ => cx.note(Reason::NoEffect, format!("`{written}` in `custom-http-errors` has no effect: it is not an error status")),
             }
         }
         match annotations

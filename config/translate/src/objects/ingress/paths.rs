@@ -118,7 +118,7 @@ impl PathMatch {
             keys.set("path_regex", regex);
             found.captures = expression.captures;
             found.problem =
-                (!is_exact).then(|| format!("the path `{path}` is no expression, or one that looks ahead or back, which shoal cannot"));
+                (!is_exact).then(|| format!("the path `{path}` is not a valid regular expression, or has a lookahead or lookbehind"));
         } else if *kind == PathType::Exact {
             keys.set("match", format!("{host}{whole}"));
         } else if let Some(folder) = whole.strip_suffix('/') {

@@ -85,7 +85,7 @@ pub(super) fn cors(filter: &Cors, route: &mut RouteDraft) {
 
 /// Converts the timeouts of a rule into `deadlines`. `backendRequest` limits each attempt until its response begins.
 pub(super) fn timeouts(written: &Timeouts, table: &mut Table) -> Result<(), String> {
-    let read = |text: &String| milliseconds(text).ok_or_else(|| format!("`{text}` is no duration"));
+    let read = |text: &String| milliseconds(text).ok_or_else(|| format!("`{text}` is not a duration"));
     let request = written.request.as_ref().map(read).transpose()?;
     let attempt = written.backend_request.as_ref().map(read).transpose()?;
     if let Some(total) = request.filter(|total| *total > 0) {

@@ -59,7 +59,7 @@ pub(crate) fn read_certificate(der: &[u8]) -> Option<ShownCertificate> {
 /// Reads the first certificate of a PEM string.
 pub fn certificate_of_pem(pem: &str) -> Result<ShownCertificate, String> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok().and_then(|der| read_certificate(&der));
-    certificate.ok_or_else(|| "`certificate` is no certificate in PEM".to_string())
+    certificate.ok_or_else(|| "`certificate` is not a PEM certificate".to_string())
 }
 
 /// Formats a distinguished name by RFC 4514, in ASCII: the last attribute first, with escapes, so that no value can pass for another

@@ -226,7 +226,7 @@ pub(super) async fn send(
 /// Fetches a JSON document from a token issuer, such as its JWKS. Returns the body and how long it may be cached.
 pub(super) async fn get(outbound: &Outbound, issuer: &Issuer, url: &str) -> Result<(Vec<u8>, Option<Duration>), String> {
     let request = Request::get(url).header(header::ACCEPT, "application/json").body(Full::default());
-    let response = send(outbound, issuer, request.map_err(|error| format!("`{url}` is no address: {error}"))?, TIMEOUT).await?;
+    let response = send(outbound, issuer, request.map_err(|error| format!("`{url}` is not an address: {error}"))?, TIMEOUT).await?;
     if response.status != StatusCode::OK {
         let note = if response.status.is_redirection() { "; redirects are not followed" } else { "" };
         return Err(format!("{url} answers {}{note}", response.status.as_u16()));

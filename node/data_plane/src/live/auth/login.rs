@@ -228,7 +228,7 @@ impl LiveLogin {
         if endpoints.token.to_ascii_lowercase().contains("b2c_1") {
             form.push(("scope", &scope));
         }
-        let mut request = post_form(&endpoints.token, &form).map_err(|error| format!("the token endpoint is no address: {error}"))?;
+        let mut request = post_form(&endpoints.token, &form).map_err(|error| format!("the token endpoint is not an address: {error}"))?;
         request.headers_mut().extend(proof.authorization.clone().map(|value| (header::AUTHORIZATION, value)));
 
         let timeout = if kind == GrantKind::Code { TIMEOUT } else { REFRESH_TIMEOUT };

@@ -49,7 +49,7 @@ mod tests {
             (&[("b", 1)][..], true, "other regions need no link"),
             (&[], false, "no links"),
             (&[("c", 1)], false, "no link to a member of this region"),
-            (&[("b", 1), ("d", 1)], false, "a peer that is no member yet"),
+            (&[("b", 1), ("d", 1)], false, "a peer that is not a member yet"),
             (&[("b", 2)], false, "the view has the previous run of the peer"),
         ] {
             let linked = linked.iter().map(|(name, generation)| (Arc::from(*name), *generation)).collect();

@@ -18,7 +18,7 @@ impl FromStr for HostAddress {
 
     /// Parses `host:port`, or `:port` for this machine, each with an optional scheme. With a scheme, the port may be omitted.
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("`{text}` is no address; write it as host:port");
+        let wrong = || format!("`{text}` is not an address; write it as host:port");
         let (scheme, rest) = text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme), rest));
         let (tls, own_port) = match scheme {
             None => (false, None),
@@ -70,7 +70,7 @@ impl fmt::Display for HostAddress {
 
 /// Splits a URL into its address and the path with its query.
 pub fn parse_url(text: &str) -> Result<(HostAddress, String), String> {
-    let Some((scheme, rest)) = text.split_once("://") else { return Err(format!("`{text}` is no URL")) };
+    let Some((scheme, rest)) = text.split_once("://") else { return Err(format!("`{text}` is not a URL")) };
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let address = format!("{scheme}://{}", &rest[..end]).parse()?;
     let path = match &rest[end..] {
@@ -98,9 +98,9 @@ mod tests {
         check("https://admin.example/", "https://admin.example:443");
         check("[::1]:9901", "http://[::1]:9901");
         check("https://[::1]", "https://[::1]:443");
-        check("localhost", "`localhost` is no address; write it as host:port");
-        check("localhost:", "`localhost:` is no address; write it as host:port");
-        check("a b:1", "`a b:1` is no address; write it as host:port");
+        check("localhost", "`localhost` is not an address; write it as host:port");
+        check("localhost:", "`localhost:` is not an address; write it as host:port");
+        check("a b:1", "`a b:1` is not an address; write it as host:port");
         check("ftp://a:1", "`ftp` is not http or https");
     }
 
@@ -113,6 +113,6 @@ mod tests {
         check("http://127.0.0.1:8080/readyz?a=b", "http://127.0.0.1:8080 /readyz?a=b");
         check("https://a.example", "https://a.example:443 /");
         check("http://a.example?b", "http://a.example:80 /?b");
-        assert_eq!(parse_url("a.example/b").expect_err("no URL"), "`a.example/b` is no URL");
+        assert_eq!(parse_url("a.example/b").expect_err("no URL"), "`a.example/b` is not a URL");
     }
 }

@@ -61,7 +61,7 @@ impl ProxyServer {
             Some(_) => return Err("HTTPS_PROXY has to be an http:// address; other kinds of proxies are not supported".to_string()),
         };
         let (login, address) = rest.rsplit_once('@').map_or((None, rest), |(login, address)| (Some(login), address));
-        let wrong = || "HTTPS_PROXY is no address; write http://host:port".to_string();
+        let wrong = || "HTTPS_PROXY is not an address; write http://host:port".to_string();
         if address.is_empty() || address.starts_with([':', '/']) {
             return Err(wrong());
         }

@@ -70,7 +70,7 @@ fn first_line(text: &str) -> String {
 fn pem_of_archive(value: &str) -> Result<String, Failure> {
     let encoded: String = value.split_whitespace().collect();
     let bytes = STANDARD.decode(encoded).map_err(|_| Failure::of_secret("its type is PKCS #12, but it is not in base64"))?;
-    let unreadable = |error| Failure::of_secret(format_args!("it is no archive of PKCS #12 without a password: {error}"));
+    let unreadable = |error| Failure::of_secret(format_args!("it is not a PKCS #12 archive without a password: {error}"));
     let archive = Pkcs12Archive::from_pkcs12(&bytes, "").map_err(unreadable)?;
     let keys = archive.keys.iter().map(|bag| pem_block("PRIVATE KEY", bag.key.as_der()));
     Ok(keys.chain(archive.certs.iter().map(|bag| pem_block("CERTIFICATE", bag.cert.as_der()))).collect())

@@ -34,7 +34,7 @@ pub(crate) fn describe_caller_handshake_error(error: &io::Error) -> String {
         Some(Error::PeerIncompatible(why)) => format!("the caller offers no {} that the listener accepts", incompatible_part(why)),
         Some(Error::NoApplicationProtocol) => "the caller offers no protocol by ALPN that the listener serves".to_owned(),
         Some(Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName)) => {
-            "the caller's server name (SNI) is no host name; it may have a port".to_owned()
+            "the caller's server name (SNI) is not a host name; it may have a port".to_owned()
         }
         None if error.kind() == io::ErrorKind::UnexpectedEof => "the caller has closed the connection".to_owned(),
         _ => sanitize(&error.to_string()),

@@ -64,7 +64,7 @@ impl Binding {
         for capture in std::mem::take(&mut template.captures) {
             let field = FieldPath::resolve(&input, &capture.field).map_err(|why| format!("the path `{}` is wrong: {why}", rule.path))?;
             if !field.is_single_value() {
-                let message = "is no text, number or other single value";
+                let message = "is not a string, number or other single value";
                 return Err(format!("the path `{}` is wrong: the field `{}` {message}", rule.path, capture.field));
             }
             captures.push((capture, field));
@@ -121,5 +121,5 @@ fn is_http_body(message: &MessageDescriptor) -> bool {
 
 fn grpc_path(method: &MethodDescriptor) -> Result<PathAndQuery, String> {
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-    PathAndQuery::try_from(path).map_err(|_| "its name is no path".to_string())
+    PathAndQuery::try_from(path).map_err(|_| "its name is not a path".to_string())
 }

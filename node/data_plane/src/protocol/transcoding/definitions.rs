@@ -76,11 +76,11 @@ impl Definitions {
     /// Reads an encoded `google.protobuf.FileDescriptorSet`.
     pub(super) fn decode(set: &[u8]) -> Result<Self, DefinitionError> {
         let incomplete = |why: &dyn fmt::Display| {
-            format!("this is no complete descriptor set ({why}); write it with `protoc --include_imports -o FILE`")
+            format!("this is not a complete descriptor set ({why}); write it with `protoc --include_imports -o FILE`")
         };
         let failed = |message| DefinitionError { place: None, message };
         let set = editions::rewrite(set).map_err(|error| match error {
-            EditionError::Malformed => failed(incomplete(&"it is no message of protobuf")),
+            EditionError::Malformed => failed(incomplete(&"it is not a protobuf message")),
             EditionError::Unknown { file } => failed(format!("`{file}` is not written in proto2, proto3, or the edition 2023 or 2024")),
         })?;
         if let Ok(Some(file)) = file_in_import_cycle(&set.encoded) {

@@ -24,7 +24,7 @@ impl HttpRule {
             return Vec::new();
         }
         let value = options.get_extension(&option);
-        let Some(rule) = value.as_message() else { return vec![Err("google.api.http is no message".to_string())] };
+        let Some(rule) = value.as_message() else { return vec![Err("google.api.http is not a message".to_string())] };
         let additional = rule.get_field_by_name("additional_bindings");
         let additional = additional.as_deref().and_then(Value::as_list).unwrap_or_default();
         std::iter::once(rule).chain(additional.iter().filter_map(Value::as_message)).map(Self::read).collect()
@@ -42,7 +42,7 @@ impl HttpRule {
                 let custom = if rule.has_field_by_name("custom") { rule.get_field_by_name("custom") } else { None };
                 let custom = custom.as_deref().and_then(Value::as_message).ok_or("google.api.http has no path")?;
                 let kind = text(custom, "kind");
-                let method = Method::from_bytes(kind.as_bytes()).map_err(|_| format!("`{kind}` is no method of HTTP"))?;
+                let method = Method::from_bytes(kind.as_bytes()).map_err(|_| format!("`{kind}` is not an HTTP method"))?;
                 ((kind != "*").then_some(method), text(custom, "path"))
             }
         };

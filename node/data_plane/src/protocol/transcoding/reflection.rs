@@ -195,6 +195,6 @@ fn unreadable(error: FrameError) -> &'static str {
         FrameError::TooLarge => "its answer has a message that is too long",
         FrameError::Compressed => "its answer is compressed, and `grpc-encoding` names no known coding",
         FrameError::Damaged => "its answer cannot be unpacked",
-        FrameError::Flags => "its answer is no message",
+        FrameError::Flags => "its answer is not a message",
     }
 }

@@ -111,7 +111,7 @@ fn requests_become_calls_by_the_rules_of_google_api_http() {
             json!({ "name": "customers/3", "customer": {}, "paid": true }),
         ),
         ("a verb", "POST /v1/orders/7:cancel", "{}", "Cancel", json!({ "id": "7" })),
-        ("a colon that is no verb", "GET /v1/orders/a:b", "", "Get", json!({ "id": "a:b" })),
+        ("a colon that is not a verb", "GET /v1/orders/a:b", "", "Get", json!({ "id": "a:b" })),
         ("a literal wins over a field", "GET /v1/orders/latest", "", "Latest", json!({})),
         ("all segments that are left", "GET /v1/files/a/b/c", "", "File", json!({ "name": "a/b/c" })),
         ("none of them", "GET /v1/files", "", "File", json!({})),

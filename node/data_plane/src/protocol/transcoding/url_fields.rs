@@ -44,7 +44,7 @@ impl GrpcCall {
             let wrong = |why: String| CallRefusal::Content(format!("the parameter `{}`: {why}", shortened(&name)));
             let (path, key) = with_key(&name);
             let field = FieldPath::resolve(&input, path).and_then(|field| match key {
-                Some(_) if !field.last().is_map() => Err(format!("the field `{}` is no map", field.last().name())),
+                Some(_) if !field.last().is_map() => Err(format!("the field `{}` is not a map", field.last().name())),
                 _ => Ok(field),
             });
             let field = match field {

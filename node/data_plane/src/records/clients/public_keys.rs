@@ -116,7 +116,7 @@ mod tests {
             refused(&key.to_string(), "private key");
         }
         refused("", "not JSON");
-        refused("-----BEGIN PUBLIC KEY-----", "no public key");
+        refused("-----BEGIN PUBLIC KEY-----", "not a PEM public key");
         refused("{\"keys\": []}", "no key that verifies");
         refused(&" x".repeat(LENGTH_MAX), "8 KiB");
     }

@@ -117,7 +117,7 @@ async fn start(visit: &LoginVisit, context: &mut RequestContext) -> PageResult {
     let to = visit.parameter("to").unwrap_or_else(|| "/".into());
     let path = to.strip_prefix(&visit.site.address("")).unwrap_or(&to);
     if !path.starts_with('/') || path[1..].starts_with(['/', '\\']) || path.contains(char::is_control) {
-        return Err(invalid("`to` is no path on this host"));
+        return Err(invalid("`to` is not a path on this host"));
     }
     let is_for_other_account = visit.parameter("account").is_some_and(|account| account == "other");
     begin(visit, used, Purpose { to: path, is_for_other_account, ..Purpose::default() }, context).await

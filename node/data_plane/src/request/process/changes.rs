@@ -126,7 +126,7 @@ pub(super) fn final_status(code: u16) -> Result<StatusCode, String> {
 }
 
 fn header_name(text: &str) -> Result<HeaderName, String> {
-    HeaderName::from_bytes(text.as_bytes()).map_err(|_| format!("`{}` is no header that it can change", shortened(text)))
+    HeaderName::from_bytes(text.as_bytes()).map_err(|_| format!("`{}` is not a header that it can change", shortened(text)))
 }
 
 fn shortened(name: &str) -> String {

@@ -94,7 +94,7 @@ fn lines(text: &str) -> Vec<Line> {
             "AAAA" => RData::AAAA(AAAA(words[3].parse().expect("an address"))),
             "CNAME" => RData::CNAME(CNAME(name(words[3]))),
             "SRV" => RData::SRV(SRV::new(number(3), number(4), number(5), name(words[6]))),
-            other => panic!("{other} is no type"),
+            other => panic!("{other} is not a type"),
         };
         Line::from_rdata(name(words[0]), words[1].parse().expect("a ttl"), data)
     };

@@ -72,7 +72,7 @@ pub(super) fn judge(asked: &ExternalAuthRequest<'_>, answer: &HttpResponse, unde
         let said = said.map(|message| format!(": {}", message.escape_debug().take(200).collect::<String>())).unwrap_or_default();
         return Err(format!("it answers {}{said}", answer.status.as_u16()));
     }
-    let result = &document.ok_or("its answer is no JSON object")?["result"];
+    let result = &document.ok_or("its answer is not a JSON object")?["result"];
     // Envoy's policies say `allowed`, those for Kong and APISIX `allow`.
     let verdicts: Vec<&Value> = match result {
         Value::Object(members) => ["allowed", "allow"].into_iter().filter_map(|name| members.get(name)).collect(),

@@ -120,7 +120,7 @@ impl LiveLogin {
     async fn ask_user_info(&self, url: &str, token: &str, subject: &str, outbound: &Outbound) -> Result<ClaimMap, GrantError> {
         let bearer = secret_value(&format!("Bearer {token}")).ok_or_else(|| "the access token cannot be sent in a header".to_string())?;
         let request = Request::get(url).header(header::AUTHORIZATION, bearer).header(header::ACCEPT, "application/json");
-        let request = request.body(Full::default()).map_err(|error| format!("`{url}` is no address: {error}"))?;
+        let request = request.body(Full::default()).map_err(|error| format!("`{url}` is not an address: {error}"))?;
         let response = issuer_keys::send(outbound, &self.issuer, request, TIMEOUT).await?;
         let why = format!("{url} answers {} without the claims of this user as JSON", response.status.as_u16());
         match (response.status.as_u16(), serde_json::from_slice::<ClaimMap>(&response.body)) {

@@ -183,9 +183,9 @@ impl ChunkedDecoder {
                 }
                 ChunkedState::Space { value }
             }
-            (ChunkedState::Space { .. }, _) => return Err(BodyError::Chunk("a chunk's size is no number")),
+            (ChunkedState::Space { .. }, _) => return Err(BodyError::Chunk("a chunk's size is not a number")),
             (ChunkedState::Size { value, digits }, _) => {
-                let digit = char::from(byte).to_digit(16).ok_or(BodyError::Chunk("a chunk's size is no number"))?;
+                let digit = char::from(byte).to_digit(16).ok_or(BodyError::Chunk("a chunk's size is not a number"))?;
                 if digits == 16 {
                     return Err(BodyError::Chunk("a chunk's size is too long"));
                 }

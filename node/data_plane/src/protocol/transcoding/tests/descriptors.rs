@@ -132,7 +132,7 @@ fn definitions_that_are_wrong_are_an_error_and_never_a_panic() {
         (edition(9999, &[]), unknown),
         (part(1, [part(1, "a.proto"), part(12, "proto4")].concat()), unknown),
         ([importing("a", "b"), importing("b", "a")].concat(), "the imports of `a` go in a circle"),
-        (b"text".to_vec(), "this is no complete descriptor set"),
+        (b"text".to_vec(), "this is not a complete descriptor set"),
     ] {
         let error = Transcoder::from_descriptor_set(&settings(), &set).err().expect("the set is wrong");
         assert!(error.message.starts_with(why), "{}", error.message);

@@ -74,7 +74,7 @@ fn a_query_has_entries_of_maps_and_one_member_of_each_oneof() {
         ("shelves[3]=true", Ok(json!({ "shelves": { "3": true } }))),
         ("shelves[top]=true", Err("the parameter `shelves[top]`: `top` is not a whole number of 32 bits")),
         ("labels=shop", Err("the parameter `labels`: name a key of the map, as in `labels[key]`")),
-        ("name[a]=b", Err("the parameter `name[a]`: the field `name` is no map")),
+        ("name[a]=b", Err("the parameter `name[a]`: the field `name` is not a map")),
         ("people[a]=b", Err("the parameter `people[a]`: a map of messages can only be sent in the body")),
         ("room=a&room=b", Ok(json!({ "room": "b" }))),
         ("lentTo.mail=a&lent_to.born=1&author.phone=b", Ok(json!({ "lentTo": { "mail": "a", "born": 1 }, "author": { "phone": "b" } }))),
@@ -126,7 +126,7 @@ fn a_patch_gets_the_mask_that_its_caller_names_or_else_one_of_its_body() {
 fn a_path_that_cannot_be_mapped_costs_only_itself() {
     for (rule, why) in [
         ("get: \"/v1/{ix}\"", "the path `/v1/{ix}` is wrong: A has no field `ix`"),
-        ("get: \"/v1/{a}\"", "the path `/v1/{a}` is wrong: the field `a` is no text, number or other single value"),
+        ("get: \"/v1/{a}\"", "the path `/v1/{a}` is wrong: the field `a` is not a string, number or other single value"),
         ("get: \"v1\"", "the path `v1` is wrong: it does not begin with a slash"),
         ("post: \"/v1\" body: \"b\"", "`body` of the path `/v1` is wrong: A has no field `b`"),
         ("body: \"*\"", "google.api.http has no path"),

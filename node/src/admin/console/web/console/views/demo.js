@@ -71,7 +71,7 @@ export function demoSection(demo) {
     button(text, () => send("POST", "v1/demo", { command }).then(reread, reread), { class: isMain && "main", "aria-disabled": isDisabled && "true" });
   return wide("Try it", "",
     may("operator") && make("div", { class: "buttons" },
-      action("partition", "Cut the regions apart", demo.connected, !demo.connected),
+      action("partition", "Partition the regions", demo.connected, !demo.connected),
       action("heal", "Heal", !demo.connected || demo.flooded || demo.spiked),
       action("flood", "Flood a limit", false, demo.flooded),
       demo.spiked ? action("calm", "End the spike") : action("spike", "Overload a service")),

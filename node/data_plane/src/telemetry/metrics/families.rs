@@ -468,13 +468,14 @@ mod tests {
              `GET /metrics` on the admin listener responds in the Prometheus text format.\n\
              Durations are in seconds, sizes in bytes.\n\
              No label carries a caller, a key, a path or an address.\n\n\
-             `max_series` in `[telemetry]` limits the number of series, counted in lines.\n\
+             `max_series` in `[telemetry]` limits the number of series, counted in lines; the series under `_other` come in addition.\n\
              Beyond it, further routes, services, limits, listeners, providers and certificates share the label value `_other`, \
              which has the sum of their values (for timestamps, the earliest);\n\
              methods, status classes, codes and results stay separate, so that error ratios remain correct.\n\
              Series of anything that is removed from the configuration are removed too.\n\n\
              Series with a fixed set of label values start at 0, so that `rate()` and `increase()` see the first error:\n\
-             those of services, limits, providers and error codes, and of `shoal_http_responses_total` the codes 200, 500, 502, 503 and 504 of each route, as long as that takes no more than a quarter of `max_series`.\n\n\
+             those of services, limits, providers and error codes, and of `shoal_http_responses_total` the codes 200, 500, 502, 503 and 504 of each route.\n\
+             Once a quarter of `max_series` is in use, further services and routes get their request metrics only with their first request.\n\n\
              | name | type | unit | labels | meaning |\n| --- | --- | --- | --- | --- |\n",
         );
         for family in FAMILIES {

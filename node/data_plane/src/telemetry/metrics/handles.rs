@@ -262,7 +262,8 @@ pub enum RetryResult {
 impl ServiceMetrics {
     pub fn new(metrics: &Arc<Metrics>, service: impl Into<Arc<str>>) -> Self {
         let new = Self { metrics: metrics.clone(), service: service.into(), cells: OnceLock::new() };
-        if !metrics.is_full() {
+        // Otherwise the empty histograms of a few hundred unused services would leave no series for the routes that get requests.
+        if metrics.has_room() {
             new.cells();
             metrics.gauge(&HTTP_CLIENT_OPEN_CONNECTIONS, &[&new.service]);
         }

@@ -181,6 +181,20 @@ fn a_route_beyond_the_maximum_keeps_its_own_durations_and_their_sum_never_falls(
 }
 
 #[test]
+fn unused_services_leave_series_for_what_gets_requests() {
+    let metrics = Arc::new(Metrics::new(10_000));
+    let services: Vec<_> = (0..1_000).map(|number| ServiceMetrics::new(&metrics, format!("s{number}"))).collect();
+    services[999].count_response(http::StatusCode::OK);
+    metrics.counter(&HTTP_RESPONSES, &["busy", "200"]).add(1);
+
+    let samples = parse(&metrics.render());
+    let has = |name, object| values(&samples, name).iter().any(|sample| sample.labels[0].1 == object);
+    assert!(has(HTTP_RESPONSES.name, "busy") && has(SERVICE_RESPONSES.name, "s999"));
+    assert!(has(SERVICE_RESPONSES.name, "s0"), "the first services start at 0");
+    assert_eq!(values(&samples, "shoal_metrics_series_dropped_total")[0].value, 0.0);
+}
+
+#[test]
 fn the_text_format() {
     let metrics = Metrics::new(100);
     let duration = metrics.histogram(&HTTP_CLIENT_REQUEST_DURATION, &["inventory"]);

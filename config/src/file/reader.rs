@@ -510,7 +510,7 @@ impl<'v> TableReader<'v> {
             let table = r.table_name();
             let known = self.keys.iter().map(|key| strip_raw_prefix(key));
             if let Some(equivalent) = super::hints::equivalent_key(r.section(), &key) {
-                let message = format!("unknown key `{key}` in {table}; here that is {equivalent}");
+                let message = format!("unknown key `{key}` in {table}; its equivalent is {equivalent}");
                 r.problems.error(codes::UNKNOWN_KEY, at, message);
                 continue;
             }

@@ -299,7 +299,7 @@ impl ConfigValue for IpNet {
         match parsed {
             Some(network) if network.trunc() == network => Some(network),
             Some(network) => {
-                r.problems.error(codes::BAD_NETWORK, node.at, format!("`{text}` has bits behind its prefix")).help(format!(
+                r.problems.error(codes::BAD_NETWORK, node.at, format!("`{text}` has host bits set")).help(format!(
                     "write {} for the network, or {} for the address",
                     network.trunc(),
                     network.addr()

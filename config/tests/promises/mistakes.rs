@@ -458,7 +458,7 @@ fn keys_of_other_gateways_are_translated() {
         ("[listen.x]\nport = 80\n", "`bind`"),
     ] {
         let said = message(text);
-        assert!(said.contains(&format!("here that is {ours}")) && !said.contains("did you mean"), "{said}");
+        assert!(said.contains(&format!("its equivalent is {ours}")) && !said.contains("did you mean"), "{said}");
     }
     // A key without an equivalent gets the most similar key as a suggestion.
     assert!(message("[[route]]\nmatch = \"/x\"\nsevrice = \"hello\"\n").contains("did you mean `service`?"));

@@ -199,7 +199,7 @@ impl ChosenService {
             table.row(["  not", endpoint, verdict, reason, &again]);
         }
         if self.panic {
-            table.row(["  panic", "too few endpoints are well, so that health is ignored", "", "", ""]);
+            table.row(["  panic", "too few endpoints are healthy, so health is ignored", "", "", ""]);
         }
         if let Some(importance) = &self.importance {
             table.row(["importance", importance, "", "", ""]);

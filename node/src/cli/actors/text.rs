@@ -63,7 +63,10 @@ pub(super) fn actor_text(InspectedActor { actor, inside, told_last }: &Inspected
     line("busy", activity(actor));
     line("last", actor.last.clone().unwrap_or_default());
     let ActorMailbox { depth, bound, handled, refused, dropped, replaced } = actor.mailbox;
-    line("mailbox", format!("{depth} of {bound} wait; {handled} handled, {refused} refused, {dropped} dropped, {replaced} replaced"));
+    line(
+        "mailbox",
+        format!("{depth} waiting, room for {bound}; {handled} handled, {refused} refused, {dropped} dropped, {replaced} replaced"),
+    );
     if let Some(failure) = &actor.failure {
         line("failed", format!("{} ago: {}", format_duration(failure.ms_ago), failure.exit.text));
     }

@@ -77,7 +77,7 @@ async fn recent_requests_have_all_fields_whatever_the_format() {
 fn a_format_that_would_spoil_every_line_is_refused() {
     for (keys, said) in [
         ("format = \"{stauts}\"", "did you mean `status`?"),
-        ("format = \"{status} $remote_addr\"", "`$remote_addr` is not a field"),
+        ("format = \"{status} $remote_addr\"", "`$remote_addr` is not an access log field"),
         ("format = \"{status} {cookie.a}\"", "never logged"),
         ("format = \"{status}\\n\"", "line break"),
         ("format = \"common\"", "no placeholder"),

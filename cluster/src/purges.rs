@@ -110,7 +110,7 @@ impl PurgeLogs {
     }
 
     /// Returns messages with the cache purges that were added or received since the last call, to push to peers. Purges that do not fit
-    /// into [`MESSAGES_MAX`] messages reach a peer when it next reports how far it has got in the logs.
+    /// into `MESSAGES_MAX` messages reach a peer when it next reports how far it has got in the logs.
     pub fn take_pushed(&mut self, now: Instant) -> PushedPurges {
         let own = self.own;
         let pushed = PushedPurges {

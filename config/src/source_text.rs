@@ -1,6 +1,6 @@
 //! The text of configuration files, and the conversion of byte offsets to lines and columns.
 //!
-//! A file with syntax errors is still read as far as possible: [`RecoveredToml`] lists each error once and replaces the faulty statements
+//! A file with syntax errors is still read as far as possible: `RecoveredToml` lists each error once and replaces the faulty statements
 //! with spaces, so that the rest can be checked and keeps its offsets.
 
 mod recovery;

@@ -1,6 +1,6 @@
 //! The admin API: which pages a node has for operators, and who may use them.
 //!
-//! [`AdminApi::handle`] checks the host name, the `Origin`, the token, the role and the method, in this order, and then calls the handler of
+//! `AdminApi::handle` checks the host name, the `Origin`, the token, the role and the method, in this order, and then calls the handler of
 //! the page; `server` does the input and output. All pages stand in `page_table`, and the types of their requests and replies in `api`.
 //!
 //! A handler begins on a thread that may block. One that needs an actor, another member or the disk goes on as a future (`reply`).

@@ -37,7 +37,7 @@ use std::{
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// After this long without a request, and with all endpoints in rotation, a service's actor checks its endpoints only once per
-/// [`RESTING_INTERVAL`]. The node sends it [`ServiceCommand::EndpointsChanged`] when requests come again.
+/// `RESTING_INTERVAL`. The node sends it [`ServiceCommand::EndpointsChanged`] when requests come again.
 pub const REST_AFTER: Duration = Duration::from_secs(5);
 const RESTING_INTERVAL: Duration = Duration::from_secs(60);
 

@@ -192,7 +192,7 @@ impl Library {
         state.wanted(revision, with_list).into_iter().filter(|id| !state.blobs.contains_key(id)).collect()
     }
 
-    /// Marks the blobs of a configuration document's uncommitted revision as used now, so that they are kept for another [`UNUSED_KEPT`].
+    /// Marks the blobs of a configuration document's uncommitted revision as used now, so that they are kept for another `UNUSED_KEPT`.
     pub fn touch(&self, revision: BlobId, now: Instant) {
         let mut state = self.state();
         for id in state.wanted(revision, true) {

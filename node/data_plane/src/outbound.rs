@@ -39,7 +39,7 @@ pub struct Outbound {
     /// The secrets from Azure Key Vault. `None` if the configuration is not read from this machine's files.
     pub key_vault: Option<Arc<KeyVault>>,
     pub system_roots: SystemRoots,
-    /// The HTTP proxy settings for [`fetch`](http_client::fetch).
+    /// The HTTP proxy settings for `fetch`.
     pub proxy: ProxySettings,
 }
 

@@ -1,7 +1,7 @@
 //! Serves one request in four stages: admit, prepare, act, finish.
 //!
 //! This file has the order of the steps, one line each; the modules below do them, and none calls the next. A step ends the request by
-//! returning an error. One that waits stands in [`when`], and costs nothing where it is not needed.
+//! returning an error. One that waits stands in `when`, and costs nothing where it is not needed.
 
 mod action;
 mod api_version;

@@ -74,7 +74,7 @@ pub trait UsagePeers: Send + Sync {
     /// Returns the cluster members that have stopped responding, each with a text that says for how long.
     fn gone(&self) -> Vec<(Arc<str>, String)>;
 
-    /// Sends an encoded question about usage to a cluster member, which passes it to [`Usage::answer`], and returns the reply.
+    /// Sends an encoded question about usage to a cluster member, which passes it to `Usage::answer`, and returns the reply.
     fn ask<'a>(&'a self, member: &'a str, question: String) -> BoxFuture<'a, Result<Bytes, AskFailure>>;
 }
 

@@ -58,7 +58,7 @@ impl BackgroundTask for QuotaTask {
 
 impl QuotaTask {
     /// Restores the saved quota counts. If there are peers that may have counted more, the node is ready once it counts together with them,
-    /// or after [`PEER_TIMEOUT`].
+    /// or after `PEER_TIMEOUT`.
     pub fn resume(&self, me: &str) {
         let (Some(store), now) = (&self.store, self.world.now()) else { return };
         for rows in store.quotas().iter().filter_map(|bytes| QuotaRow::read_all(bytes)) {

@@ -1,7 +1,7 @@
 //! HTTP client for the requests that shoal sends on its own behalf: health probes, operators' commands, and requests to issuers and token
-//! endpoints. Only the last go through the proxy of [`ProxySettings`]; they use [`fetch`].
+//! endpoints. Only the last go through the proxy of [`ProxySettings`]; they use `fetch`.
 //!
-//! Each request gets a connection of its own, which is closed after the response, unless it uses a [`KeptConnection`]. The body is read up to a bound, and redirects are not
+//! Each request gets a connection of its own, which is closed after the response, unless it uses a `KeptConnection`. The body is read up to a bound, and redirects are not
 //! followed. Requests that are forwarded for callers use the connection pools in [`crate::outbound::upstream`] instead.
 
 mod host_address;
@@ -91,7 +91,7 @@ impl HttpResponse {
 /// Why an HTTP request that shoal sends on its own behalf has failed.
 #[derive(Debug)]
 pub enum HttpClientError {
-    /// The URL is not one that [`fetch`] supports.
+    /// The URL is not one that `fetch` supports.
     Url(String),
     /// Name resolution, the TCP connection or the TLS handshake has failed.
     Connect(ConnectError),

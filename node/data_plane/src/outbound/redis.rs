@@ -2,7 +2,7 @@
 //! each by a further [`RedisStore`].
 //!
 //! One connection carries the commands of all requests. While there is none, and when a reply takes longer than `wait`, the node's own count
-//! decides. After an error or [`MISSES_MAX`] late replies in a row the connection is closed. A new one is used once it has replied within `wait`.
+//! decides. After an error or `MISSES_MAX` late replies in a row the connection is closed. A new one is used once it has replied within `wait`.
 //!
 //! The bucket is the one of `actors/src/limiter/bucket.rs`: it is stored as the time at which it would be full again, by the clock of Redis.
 

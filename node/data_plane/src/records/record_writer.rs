@@ -170,7 +170,7 @@ impl ReplicatedRecords {
         self.hangs.load(Relaxed)
     }
 
-    /// Waits until the latest entry of the audit log is stored, the disk has failed, or [`AUDIT_WAIT_MAX`] is over.
+    /// Waits until the latest entry of the audit log is stored, the disk has failed, or `AUDIT_WAIT_MAX` is over.
     pub async fn wait_for_audit(&self) {
         let latest = self.audit_number.load(Relaxed);
         let stored = async {

@@ -1,6 +1,6 @@
 //! Sends traces and the access log to collectors by OTLP, as `[telemetry.otlp]` says.
 //!
-//! A request encodes its spans and its line of the log when it has ended, and leaves them in an [`ExportQueue`], from which a task sends them.
+//! A request encodes its spans and its line of the log when it has ended, and leaves them in an `ExportQueue`, from which a task sends them.
 //! If the collector is too slow or away, the buffers fill, and what does not fit is dropped and counted. Requests never wait.
 
 mod attributes;

@@ -1,6 +1,6 @@
 //! A sample of recent requests, by which a draft of the configuration is judged. It never leaves the node.
 //!
-//! A quiet node keeps every request. A busy one keeps a random share of each route's requests, as [`rates`] decides, and each stands for
+//! A quiet node keeps every request. A busy one keeps a random share of each route's requests, as `rates` decides, and each stands for
 //! as many requests as were left out for it. A request that is not sampled reads two numbers and writes nothing.
 
 mod rates;

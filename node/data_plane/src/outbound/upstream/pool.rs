@@ -182,7 +182,7 @@ impl Upstream {
         if self.prefers_h2() { self.take_stream().map(PooledConnection::H2) } else { self.take_idle().map(PooledConnection::H1) }
     }
 
-    /// Returns a connection for a request after [`Upstream::lease_open`] found none.
+    /// Returns a connection for a request after `Upstream::lease_open` found none.
     pub async fn lease(&self, world: &Arc<dyn World>, within: Duration) -> Result<PooledConnection, ConnectError> {
         if self.prefers_h2() {
             self.lease_h2(world, within).await

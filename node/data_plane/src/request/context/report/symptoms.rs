@@ -33,7 +33,7 @@ pub(super) fn count(report: &RequestReport, ended: &EndedRequest<'_>, outcome: &
         });
     }
     if let Some(limit) = &report.limit {
-        count(Symptom::Limited, limit.as_str(), &|| format!("limit {limit} refuses requests"));
+        count(Symptom::Limited, limit.as_str(), &|| "over the limit".into());
     }
     if let Some(processor) = rules.and_then(|rules| rules.failed_processor()) {
         count(Symptom::ProcessorFailure, processor, &|| rules.and_then(|rules| rules.processor_error.clone()).unwrap_or_default());

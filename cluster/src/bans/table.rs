@@ -48,6 +48,17 @@ pub struct Ban {
     change: u64,
 }
 
+impl Ban {
+    /// Whether the ban is in effect. `until` alone does not tell, because another thread may have lifted the ban after `now` was read.
+    fn is_active(&self, now: Instant) -> bool {
+        self.version.is_ban && self.until > now
+    }
+
+    fn time_left(&self, now: Instant) -> Duration {
+        if self.is_active(now) { self.until - now } else { Duration::ZERO }
+    }
+}
+
 impl BanTable {
     pub fn is_empty(&self) -> bool {
         self.bans.is_empty()
@@ -55,12 +66,12 @@ impl BanTable {
 
     /// The bans that have not ended.
     pub fn current(&self, now: Instant) -> impl Iterator<Item = (&BanKey, &Ban)> {
-        self.bans.iter().filter(move |(_, ban)| ban.until > now)
+        self.bans.iter().filter(move |(_, ban)| ban.is_active(now))
     }
 
     /// Returns the active bans of a subject and of the networks that contain it.
     pub fn covering(&self, subject: BanSubject, now: Instant) -> impl Iterator<Item = (&BanKey, &Ban)> {
-        with_wider(subject, self.prefixes).flat_map(|subject| self.of_subject(subject)).filter(move |(_, ban)| ban.until > now)
+        with_wider(subject, self.prefixes).flat_map(|subject| self.of_subject(subject)).filter(move |(_, ban)| ban.is_active(now))
     }
 
     fn of_subject(&self, subject: BanSubject) -> impl Iterator<Item = (&BanKey, &Ban)> {
@@ -110,10 +121,10 @@ impl BanTable {
         let mut is_remembered = false;
         for key in keys {
             let ban = self.bans.get(&key);
-            lifted += usize::from(ban.is_some_and(|ban| ban.until > now));
-            // By two, so that it also wins against a ban that an operator has added on the other side of a cut.
+            lifted += usize::from(ban.is_some_and(|ban| ban.is_active(now)));
+            // By two, so that it also wins against a ban that an operator has added on the other side of a partition.
             let generation = ban.map_or(0, |ban| ban.version.generation).saturating_add(2);
-            let kept = ban.map_or(Duration::ZERO, |ban| ban.until.saturating_duration_since(now)).max(DECISION_KEPT);
+            let kept = ban.map_or(Duration::ZERO, |ban| ban.time_left(now)).max(DECISION_KEPT);
             let version = BanVersion { generation, is_ban: false, ends_at_ms: 0 };
             is_remembered |= self.put(SentBan { key, version, left_ms: 0, kept_ms: millis(kept), reason: None }, now);
         }
@@ -126,7 +137,7 @@ impl BanTable {
             let is_next = |own: BanVersion| own.is_ban && own.generation == sent.version.generation && own != sent.version;
             // A ban that follows an ended one may come from a node whose clock is behind.
             sent.version > own.version && (sent.left_ms > 0 || !is_next(own.version))
-                || own.until <= now && sent.left_ms > millis(ENDED_KEPT) && is_next(own.version)
+                || !own.is_active(now) && sent.left_ms > millis(ENDED_KEPT) && is_next(own.version)
         };
         self.bans.get(&sent.key).map_or(sent.left_ms > 0 || sent.version.generation > 0, wins) && self.put(sent, now)
     }
@@ -139,7 +150,7 @@ impl BanTable {
         let after = |ms: u64| now + Duration::from_millis(ms).min(BAN_DURATION_MAX + DECISION_KEPT);
         self.last_change += 1;
         let ban = Ban { until: after(left_ms), reason, version, kept_until: after(kept_ms), change: self.last_change };
-        if left_ms > 0 && before.is_none_or(|before| before.until <= now) {
+        if ban.is_active(now) && before.is_none_or(|before| !before.is_active(now)) {
             self.begun.1 += 1;
             self.begun.0.extend((self.begun.0.len() < BEGUN_MAX).then(|| (key.clone(), ban.clone())));
         }
@@ -164,9 +175,10 @@ impl BanTable {
     pub(super) fn changes(&self, after: u64, count: usize, now: Instant) -> (Vec<SentBan>, u64) {
         let mut changed = self.changed.range((Excluded(after), Unbounded));
         let sent = |(_, key): (_, &BanKey)| {
-            let Ban { until, reason, version, kept_until, .. } = self.bans[key].clone();
-            let [left_ms, kept_ms] = [until, kept_until].map(|end| millis(end.saturating_duration_since(now)));
-            SentBan { key: key.clone(), version, left_ms, kept_ms, reason }
+            let ban = &self.bans[key];
+            let left_ms = millis(ban.time_left(now));
+            let kept_ms = millis(ban.kept_until.saturating_duration_since(now));
+            SentBan { key: key.clone(), version: ban.version, left_ms, kept_ms, reason: ban.reason.clone() }
         };
         let bans = changed.by_ref().take(count).map(sent).collect();
         (bans, changed.next().map_or(self.last_change, |(change, _)| change - 1))
@@ -193,7 +205,7 @@ impl BanTable {
     pub fn sweep(&mut self, now: Instant) {
         self.prefixes = [0; 2];
         self.bans.retain(|key, ban| {
-            if ban.until > now {
+            if ban.is_active(now) {
                 note_prefix(&mut self.prefixes, &key.subject);
             }
             ban.kept_until > now || self.changed.remove(&ban.change).is_none()

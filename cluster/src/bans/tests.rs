@@ -205,3 +205,16 @@ fn many_addresses_fill_no_more_than_the_bounds_and_do_not_hide_a_caller() {
     table.sweep(time.now + 25 * 3600 * SECOND);
     assert!(table.is_empty());
 }
+
+#[test]
+fn a_lifted_ban_is_neither_enforced_nor_saved_as_active_by_a_thread_that_read_the_clock_before_the_lift() {
+    let mut nodes = Nodes::new(1);
+    let earlier = nodes.time;
+    nodes.wait(SECOND);
+    assert_eq!(nodes.lift(0, &address(1)), Some(0));
+    let table = &nodes.all[0].table;
+    assert_eq!(table.covering(address(1), earlier.now).count(), 0);
+    assert_eq!(table.current(earlier.now).count(), 0);
+    let left_ms: Vec<_> = table.saved(earlier).bans.iter().map(|ban| ban.left_ms).collect();
+    assert_eq!(left_ms, [0, 0], "one entry for the rule, and one for an operator's ban");
+}

@@ -171,9 +171,8 @@ fn line(event: MemberEvent, gone_for: Duration, names: &[Arc<str>], has_reported
         MemberEvent::Back if seconds > 0 => format!("{members} {named} {is} back after {seconds} s"),
         MemberEvent::Back => format!("{members} {named} {is} back"),
         MemberEvent::Restarted => format!("{members} {named} {has} restarted"),
-        MemberEvent::Gone => {
-            format!("{members} {named} {is} gone: it no longer responds, and has not left the cluster")
-        }
+        MemberEvent::Gone if one => format!("member {named} is gone: it no longer responds, and has not left the cluster"),
+        MemberEvent::Gone => format!("members {named} are gone: they no longer respond, and have not left the cluster"),
         MemberEvent::Left => format!("{members} {named} {has} left"),
         MemberEvent::Removed => {
             format!("{members} {named} {is} removed: by `shoal force-leave`, or after a day or its `forget_after` without an answer")
@@ -257,7 +256,7 @@ mod tests {
     fn many_events_at_once_are_a_few_lines() {
         check(
             &[(0, "b"), (1, "b c"), (2, "b c d"), (10, "b! c! d")],
-            &["3: sees 3 other members: b, c, d", "11: members b, c are gone: it no longer responds, and has not left the cluster"],
+            &["3: sees 3 other members: b, c, d", "11: members b, c are gone: they no longer respond, and have not left the cluster"],
         );
         let names: Vec<String> = (10..60).map(|number| format!("n{number}x")).collect();
         let mut log = MemberLog::default();

@@ -9,7 +9,8 @@
 //! `outbox.rs` queues frames, `receive_limiter.rs` limits what a peer may send, `link_clock.rs` evaluates heartbeats, and
 //! `connection_limiter.rs` limits connections without a link. The others do I/O: `dial.rs` and `accept.rs` open and accept connections,
 //! `link_session.rs` runs a link from its first frame to its last, `frame_receiver.rs` reads incoming frames, and `link_state.rs` passes
-//! outgoing frames to the connection. `exchange.rs` carries large messages on separate connections.
+//! outgoing frames to the connection. `exchange.rs` carries large messages on separate connections, and `link_asks.rs` the
+//! requests of the side that was dialed.
 
 mod accept;
 mod closable_stream;
@@ -22,6 +23,7 @@ mod frame_receiver;
 pub mod fuzzing;
 mod hello;
 mod link;
+mod link_asks;
 mod link_clock;
 mod link_end;
 mod link_session;
@@ -41,7 +43,7 @@ pub use hello::{LinkRefusal, NAME_MAX, PeerInfo, is_name, refusal};
 pub use link_clock::{LinkLiveness, SilenceTimeouts};
 pub use link_end::LinkEndReason;
 pub use proto::{
-    AskReply, AskRequest, EnrolReply, EnrolRequest, Reason, Refusal, Signer,
+    AskReply, AskRequest, EnrolReply, EnrolRequest, PROTOCOL_TWO_WAY, Reason, Refusal, Signer,
     frame::{BATCH_MAX, Frame, FrameKind, Ring},
 };
 pub use receive_limiter::ReceiveRates;
@@ -67,6 +69,7 @@ use std::{
     time::Duration,
 };
 use tokio::sync::{Semaphore, watch};
+use tonic::Status;
 
 /// The maximum number of member addresses from peers' handshakes that are added for dialing between two calls of `dial_seeds`, so that a
 /// malicious peer causes no more attempts than this.
@@ -252,6 +255,8 @@ struct PeersInner {
     asks: Semaphore,
     enrolments: Semaphore,
     dials: AtomicU64,
+    /// Numbers the requests that are sent as frames.
+    link_asks: AtomicU64,
     /// Locked while the handler is told about links, so that it learns of them in the right order.
     notifying: Mutex<()>,
 }
@@ -289,6 +294,7 @@ impl Peers {
             asks: Semaphore::new(options.asks_max),
             enrolments: Semaphore::new(options.enrolments_max),
             dials: AtomicU64::new(0),
+            link_asks: AtomicU64::new(0),
             notifying: Mutex::new(()),
             options,
         }))
@@ -361,7 +367,7 @@ impl Peers {
         }
     }
 
-    /// Sends a request to a peer: on the connection of the link if this node dialed it, otherwise on a new one.
+    /// Sends a request to a peer on the connection of its link. Without a link, or if a peer with protocol 1 dialed it, opens a new one.
     pub async fn ask(&self, to: &str, ask: AskRequest) -> Result<AskReply, PeerCallError> {
         dial::ask(&self.0, to, ask).await
     }
@@ -381,6 +387,11 @@ impl Peers {
     pub fn links(&self) -> Vec<LinkStatus> {
         let now = self.0.world.now();
         self.0.table().iter().map(|link| link.status(now, &self.0.options.silence_timeouts)).collect()
+    }
+
+    /// Returns what a linked peer has said about itself.
+    pub fn linked_peer(&self, node: &str) -> Option<Arc<PeerInfo>> {
+        self.0.table().get(node).map(|link| Arc::clone(&link.peer))
     }
 
     /// Returns the wanted peers and the seed addresses that this node has dialed without success.
@@ -429,6 +440,13 @@ impl PeersInner {
     fn give(&self, link: &Link, frame: Frame) -> bool {
         let is_withheld = matches!(frame, Frame::Gossip { .. }) && self.silent(link);
         !is_withheld && link.send(frame, &self.counts)
+    }
+
+    /// Has the handler answer a peer's request, within the limits on their number and time.
+    async fn answer(&self, from: &PeerIdentity, request: AskRequest) -> Result<AskReply, Status> {
+        let _permit = self.asks.try_acquire().map_err(|_| Status::unavailable("too many requests at once"))?;
+        let reply = tokio::time::timeout(self.options.ask, self.handler.ask(from, request)).await;
+        reply.map_err(|_| Status::deadline_exceeded("there was no response in time"))
     }
 
     fn silent(&self, link: &Link) -> bool {

@@ -14,7 +14,7 @@
 //! long one. A frame of an unknown kind is no error: a newer peer may send it, and it is skipped.
 
 use crate::{
-    Hello, Refusal,
+    Hello, LinkAsk, Refusal,
     limits::{self, LimitMessage},
     places::{self, PlaceItem},
 };
@@ -48,6 +48,9 @@ const RECORDS_MAX: usize = 64 << 10;
 /// The size limit of the batch of replicated records in one frame, in bytes.
 pub const BATCH_MAX: usize = RECORDS_MAX - ROOT;
 
+/// The size limit of a frame body with a request, in bytes: the longest request and its number.
+const ASK_MAX: usize = (16 << 10) + 32;
+
 #[derive(Clone, PartialEq, Debug)]
 pub enum Frame {
     /// Introduces the sender: the first frame in both directions, sent once.
@@ -77,6 +80,8 @@ pub enum Frame {
     Purges(Bytes),
     /// Bans, or responses that count towards one. [`crate::bans`] decodes them.
     Bans(Bytes),
+    /// A request of the side that was dialed. The reply comes by the call `Answer`.
+    Ask(LinkAsk),
     /// A frame of a kind that this build does not know, with the length of its body.
     Unknown {
         kind: u16,
@@ -122,6 +127,7 @@ pub enum FrameKind {
     Places,
     Purges,
     Bans,
+    Ask,
     Unknown,
 }
 
@@ -181,6 +187,7 @@ pub fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
         FrameKind::Places => PlaceItem::read_all(body).map(Frame::Places).ok_or(FrameError::TooShort { length: body.len() }),
         FrameKind::Purges => Ok(Frame::Purges(Bytes::copy_from_slice(body))),
         FrameKind::Bans => Ok(Frame::Bans(Bytes::copy_from_slice(body))),
+        FrameKind::Ask => LinkAsk::decode(body).map(Frame::Ask).map_err(|error| kind.malformed(error)),
         FrameKind::Unknown => Ok(Frame::Unknown { kind: number, size: body.len() }),
     }
 }
@@ -196,6 +203,7 @@ impl Frame {
         match self {
             Self::Hello(hello) => hello.encode_raw(&mut into),
             Self::Refusal(refusal) => refusal.encode_raw(&mut into),
+            Self::Ask(ask) => ask.encode_raw(&mut into),
             Self::Gossip { ring, bytes } => {
                 into.put_u8(ring.number());
                 into.put_slice(bytes);
@@ -226,6 +234,7 @@ impl Frame {
             + match self {
                 Self::Hello(hello) => hello.encoded_len(),
                 Self::Refusal(refusal) => refusal.encoded_len(),
+                Self::Ask(ask) => ask.encoded_len(),
                 Self::Gossip { bytes, .. } => RING + bytes.len(),
                 Self::Beat(_) => BEAT,
                 Self::Leave => 0,
@@ -250,6 +259,7 @@ impl Frame {
             Self::Places(_) => FrameKind::Places,
             Self::Purges(_) => FrameKind::Purges,
             Self::Bans(_) => FrameKind::Bans,
+            Self::Ask(_) => FrameKind::Ask,
             Self::Unknown { .. } => FrameKind::Unknown,
         }
     }
@@ -267,13 +277,14 @@ impl Frame {
             Self::Places(_) => 9,
             Self::Purges(_) => 10,
             Self::Bans(_) => 11,
+            Self::Ask(_) => 12,
             Self::Unknown { kind, .. } => *kind,
         }
     }
 }
 
 impl FrameKind {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Hello,
         Self::Refusal,
         Self::Gossip,
@@ -285,6 +296,7 @@ impl FrameKind {
         Self::Places,
         Self::Purges,
         Self::Bans,
+        Self::Ask,
         Self::Unknown,
     ];
 
@@ -301,6 +313,7 @@ impl FrameKind {
             9 => Self::Places,
             10 => Self::Purges,
             11 => Self::Bans,
+            12 => Self::Ask,
             _ => return None,
         })
     }
@@ -317,6 +330,7 @@ impl FrameKind {
             Self::Places => places::ITEMS_MAX * places::ITEM_BYTES,
             Self::Purges => crate::purges::BYTES_MAX,
             Self::Bans => crate::bans::BYTES_MAX,
+            Self::Ask => ASK_MAX,
             Self::Gossip | Self::Unknown => BYTES_MAX - ENVELOPE,
         }
     }
@@ -340,6 +354,7 @@ impl fmt::Display for FrameKind {
             Self::Places => "places",
             Self::Purges => "purges",
             Self::Bans => "bans",
+            Self::Ask => "ask",
             Self::Unknown => "unknown",
         })
     }

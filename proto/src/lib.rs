@@ -32,11 +32,15 @@ mod peer {
 }
 
 pub use peer::{
-    AskReply, AskRequest, End, EnrolReply, EnrolRequest, Group, Hello, Record, Refusal, Signer,
+    AskReply, AskRequest, End, EnrolReply, EnrolRequest, Group, Hello, LinkAsk, Record, Refusal, Signer,
     peer_client::PeerClient,
     peer_server::{Peer, PeerServer},
     refusal::Reason,
 };
 
 /// The protocol versions that this build supports on a connection between nodes: the newest, and the one before it.
-pub const PROTOCOLS: std::ops::RangeInclusive<u32> = 1..=1;
+pub const PROTOCOLS: std::ops::RangeInclusive<u32> = 1..=2;
+
+/// The first protocol with requests in both directions of a link, limit messages that are relayed within a region, and replies whose size
+/// the requesting node chooses.
+pub const PROTOCOL_TWO_WAY: u32 = 2;

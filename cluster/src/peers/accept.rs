@@ -7,6 +7,7 @@ use super::{
     exchange::{self, Exchange, ReplyFrames},
     frame_receiver::FrameReceiver,
     hello::{LinkRefusal, refusal},
+    link_asks,
     link_session::LinkSession,
     link_state::{LinkState, OutgoingFrames},
 };
@@ -120,7 +121,7 @@ async fn handle_connection(inner: Arc<PeersInner>, stream: BoxStream, from: Sock
     drop(link);
     if let (Some((incoming, state)), Some(identity)) = (opened, identity) {
         let receiver = FrameReceiver::new(&inner, incoming);
-        LinkSession { inner, identity, address: from, state, dialed: None, receiver }.run(permit).await;
+        LinkSession { inner, identity, address: from, state, dialed: None, receiver, answers: JoinSet::new() }.run(permit).await;
     }
 }
 
@@ -166,10 +167,15 @@ impl Peer for PeerService {
     }
 
     async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskReply>, Status> {
-        let identity = self.identity()?;
-        let _permit = self.inner.asks.try_acquire().map_err(|_| Status::unavailable("too many requests at once"))?;
-        let response = timeout(self.inner.options.ask, self.inner.handler.ask(identity, request.into_inner())).await;
-        response.map(Response::new).map_err(|_| Status::deadline_exceeded("there was no response in time"))
+        self.inner.answer(self.identity()?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn answer(&self, request: Request<Streaming<RawFrame>>) -> Result<Response<RawFrame>, Status> {
+        let received = link_asks::receive_answer(&self.inner, &self.identity()?.node, request.into_inner());
+        match timeout(self.inner.options.ask, received).await {
+            Ok(Some(())) => Ok(Response::new(RawFrame(bytes::Bytes::new()))),
+            Ok(None) | Err(_) => Err(Status::cancelled("no request waits for this reply")),
+        }
     }
 
     async fn enrol(&self, request: Request<EnrolRequest>) -> Result<Response<EnrolReply>, Status> {

@@ -7,6 +7,7 @@ use super::{
     frame_receiver::FrameReceiver,
     hello::{self, LinkRefusal, refusal},
     link::CloseReason,
+    link_asks,
     link_end::{LinkOutcome, cause},
     link_session::LinkSession,
     link_state::{LinkState, OutgoingFrames},
@@ -18,7 +19,7 @@ use crate::{
 };
 use futures_util::FutureExt;
 use proto::{
-    PeerClient, Reason, Refusal,
+    PROTOCOL_TWO_WAY, PeerClient, Reason, Refusal,
     codec::WireMessage,
     frame::{self, Frame},
 };
@@ -338,6 +339,7 @@ async fn dial_once(inner: &Arc<PeersInner>, address: SocketAddr, expected: Optio
         state,
         dialed: Some((dial, open.client)),
         receiver: FrameReceiver::new(inner, incoming),
+        answers: JoinSet::new(),
     };
     let ended = conversation.run(()).await;
     drop(open.handle);
@@ -388,6 +390,10 @@ async fn open(world: &dyn World, authenticator: &dyn PeerAuthenticator, address:
 
 pub(super) async fn ask(inner: &PeersInner, to: &str, ask: AskRequest) -> Result<AskReply, PeerCallError> {
     let asking = async {
+        let accepted = inner.table().get(to).filter(|link| !link.dialed_by_us && link.peer.protocol >= PROTOCOL_TWO_WAY).cloned();
+        if let Some(link) = accepted {
+            return link_asks::ask(inner, link, ask).await;
+        }
         let (client, handle) = client(inner, to).await?;
         let answered = client.max_decoding_message_size(AskReply::BYTES_MAX).ask(ask).await;
         answered.map(tonic::Response::into_inner).map_err(|status| failed(&status, handle.as_ref()))

@@ -5,6 +5,7 @@ use super::{
     LinkStatus,
     counters::PeerCounters,
     hello::PeerInfo,
+    link_asks::PendingAsks,
     link_clock::{LinkLiveness, SilenceTimeouts},
     link_state::LinkState,
 };
@@ -28,6 +29,7 @@ pub(super) struct Link {
     pub(super) close: watch::Sender<Option<CloseReason>>,
     /// The gRPC client for calls on the link's connection; set only if this node dialed.
     pub(super) client: Option<PeerClient<Channel>>,
+    pub(super) asks: PendingAsks,
 }
 
 /// Why this node closes a link that works.

@@ -9,11 +9,12 @@ use super::{
     frame_receiver::FrameReceiver,
     hello::{self, LinkRefusal, PeerInfo, refusal},
     link::{CloseReason, Link},
+    link_asks::{self, PendingAsks},
     link_clock::LinkLiveness,
     link_end::{LinkEndReason, LinkOutcome},
     link_state::LinkState,
     link_table::LinkCandidate,
-    outbox::Outbox,
+    outbox::{ASKS_MAX, Outbox},
 };
 use crate::{keyring::KeyringFingerprint, peer_authenticator::PeerIdentity, planted};
 use proto::{
@@ -26,6 +27,7 @@ use std::{
 };
 use tokio::{
     sync::watch,
+    task::JoinSet,
     time::{MissedTickBehavior, interval, timeout},
 };
 use tonic::transport::Channel;
@@ -39,6 +41,8 @@ pub(super) struct LinkSession {
     /// The number of the dial attempt, and the gRPC client for calls to the peer; set only if this node dialed.
     pub(super) dialed: Option<(u64, PeerClient<Channel>)>,
     pub(super) receiver: FrameReceiver,
+    /// The tasks that answer requests which have come as frames.
+    pub(super) answers: JoinSet<()>,
 }
 
 impl LinkSession {
@@ -122,6 +126,7 @@ impl LinkSession {
             state: Arc::clone(&self.state),
             close: watch::Sender::new(None),
             client: self.dialed.as_ref().map(|(_, client)| client.clone()),
+            asks: PendingAsks::default(),
         });
         // The handler learns of links in the order in which they are set up and end.
         let _notifying = inner.notifying();
@@ -206,7 +211,7 @@ impl LinkSession {
     }
 
     /// Handles one frame of an established link. Returns a reason if the frame ends the link.
-    fn take(&self, peer: &PeerInfo, frame: Frame) -> Option<LinkEndReason> {
+    fn take(&mut self, peer: &PeerInfo, frame: Frame) -> Option<LinkEndReason> {
         match frame {
             Frame::Beat(beat) => {
                 let world = &self.inner.world;
@@ -230,6 +235,13 @@ impl LinkSession {
                 let refused = LinkRefusal::new(false, Some(Arc::clone(&peer.node)), self.address, &refusal);
                 self.inner.refused(&refused);
                 Some(LinkEndReason::Refused(refused.reason))
+            }
+            Frame::Ask(ask) => {
+                while self.answers.try_join_next().is_some() {}
+                if let Some((_, client)) = self.dialed.as_ref().filter(|_| self.answers.len() < ASKS_MAX) {
+                    self.answers.spawn(link_asks::answer(Arc::clone(&self.inner), self.identity.clone(), client.clone(), ask));
+                }
+                None
             }
             Frame::Hello(_) => {
                 self.inner.counts.malformed.fetch_add(1, Relaxed);

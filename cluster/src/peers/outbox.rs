@@ -10,6 +10,9 @@ use std::collections::VecDeque;
 /// The maximum number of control frames queued for one peer. They are rare, and a queued one must not be dropped.
 pub(super) const CONTROL_MAX: usize = 64;
 
+/// The maximum number of requests that are queued for one peer, and of its requests whose replies are under way. Further ones fail.
+pub(super) const ASKS_MAX: usize = 256;
+
 /// The maximum number of frames and (next constant) of bytes in each of a peer's queues for gossip, records, load, concurrency slots,
 /// purges and bans. Each gossip group has its own queue. The oldest frames are dropped: their content is outdated or will be requested
 /// again.
@@ -21,6 +24,7 @@ pub(super) struct Outbox {
     control: VecDeque<Frame>,
     beat: bool,
     limit_messages: LimitMessageQueue,
+    asks: VecDeque<Frame>,
     load: FrameQueue,
     places: FrameQueue,
     purges: FrameQueue,
@@ -74,6 +78,11 @@ impl Outbox {
                 0 => PutResult::Kept,
                 dropped => PutResult::Displaced(dropped),
             },
+            Frame::Ask(_) if self.asks.len() == ASKS_MAX => PutResult::Full,
+            Frame::Ask(_) => {
+                self.asks.push_back(frame);
+                PutResult::Kept
+            }
             // Beats cannot be queued; `beat` requests one.
             Frame::Beat(_) => PutResult::Full,
             _ if self.control.len() == CONTROL_MAX => PutResult::Full,
@@ -94,6 +103,7 @@ impl Outbox {
         self.ending = true;
         self.beat = false;
         self.limit_messages = LimitMessageQueue::default();
+        self.asks.clear();
         self.load = FrameQueue::default();
         self.places = FrameQueue::default();
         self.gossip = Default::default();
@@ -110,6 +120,9 @@ impl Outbox {
         if let Some(frame) = self.limit_messages.take().or_else(|| queues.into_iter().find_map(FrameQueue::take)) {
             return NextFrame::Frame(frame);
         }
+        if let Some(frame) = self.asks.pop_front() {
+            return NextFrame::Frame(frame);
+        }
         for _ in Ring::ALL {
             self.turn = (self.turn + 1) % Ring::ALL.len();
             if let Some(frame) = self.gossip[self.turn].take() {
@@ -124,6 +137,7 @@ impl Outbox {
         self.beat
             || !self.control.is_empty()
             || self.limit_messages.waits()
+            || !self.asks.is_empty()
             || !self.load.waiting.is_empty()
             || !self.places.waiting.is_empty()
             || !self.purges.waiting.is_empty()

@@ -2,6 +2,7 @@
 
 mod hostile;
 mod net;
+mod one_way;
 
 use super::*;
 use crate::{BoxStream, lock, peer_authenticator::InsecureAuthenticator};
@@ -80,6 +81,9 @@ impl PeerHandler for Heard {
         Box::pin(async move {
             if ask.path == "/never" {
                 std::future::pending::<()>().await;
+            }
+            if ask.path == "/long" {
+                return AskReply { status: 200, body: vec![7; 3 << 20].into(), ..AskReply::default() };
             }
             AskReply { status: 200, content_type: "text/plain".into(), body: body.into() }
         })

@@ -30,6 +30,7 @@ fn heap_size(frame: &Frame) -> usize {
             [&hello.cluster, &hello.node, &hello.region, &hello.zone, &hello.address, &hello.build].map(|text| text.capacity()).iter().sum()
         }
         Frame::Refusal(refusal) => refusal.message.capacity(),
+        Frame::Ask(ask) => ask.request.iter().flat_map(|it| [&it.to, &it.path, &it.query]).map(String::capacity).sum(),
         Frame::Gossip { bytes, .. }
         | Frame::Records { batch: bytes, .. }
         | Frame::Load(bytes)
@@ -55,6 +56,7 @@ fn frames_have_these_bytes_in_every_release() {
         (Frame::Leave, &[1, 0, 5, 0]),
         (Frame::Load(Bytes::from_static(b"ab")), &[1, 0, 8, 0, b'a', b'b']),
         (Frame::Purges(Bytes::from_static(b"ab")), &[1, 0, 10, 0, b'a', b'b']),
+        (Frame::Ask(LinkAsk { number: 7, request: None }), &[1, 0, 12, 0, 0x08, 7]),
         (Frame::Bans(Bytes::from_static(b"ab")), &[1, 0, 11, 0, b'a', b'b']),
         (Frame::Places(Vec::new()), &[1, 0, 9, 0]),
         (

@@ -84,6 +84,7 @@ const SHELL_PARTS: &[&str] = &[
     "cluster/src/peers/exchange.rs",
     "cluster/src/peers/frame_receiver.rs",
     "cluster/src/peers/link.rs",
+    "cluster/src/peers/link_asks.rs",
     "cluster/src/peers/link_end.rs",
     "cluster/src/peers/link_session.rs",
     "cluster/src/peers/tests",

@@ -36,7 +36,7 @@ fn a_peer_with_a_matching_certificate_is_accepted() {
             zone: "eu-1".into(),
             address: "192.0.2.2:7946".parse().expect("an address"),
             build: "0.1.0".into(),
-            protocol: 1
+            protocol: 2
         }
     );
 }
@@ -66,8 +66,8 @@ fn allowed_differences_between_peers_are_accepted() {
 fn each_refusal_has_its_reason_and_names_both_nodes() {
     let bad: [(Reason, &str, Change); 22] = [
         (Reason::Cluster, "a1 belongs to the cluster shop, b1 to the cluster store", |_, hello| hello.cluster = "store".into()),
-        (Reason::Protocol, "b1 (0.1.0) supports 2 to 3: upgrade one release at a time", |_, hello| {
-            (hello.protocol_min, hello.protocol_max) = (2, 3);
+        (Reason::Protocol, "b1 (0.1.0) supports 3 to 4: upgrade one release at a time", |_, hello| {
+            (hello.protocol_min, hello.protocol_max) = (3, 4);
         }),
         (Reason::Protocol, "supports 0 to 0", |_, hello| (hello.protocol_min, hello.protocol_max) = (0, 0)),
         (Reason::Protocol, "supports 5 to 1", |_, hello| (hello.protocol_min, hello.protocol_max) = (5, 1)),

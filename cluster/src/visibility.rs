@@ -153,6 +153,11 @@ impl VisibilityRow {
         cells
     }
 
+    /// Whether the reporting member lists this one as gone, or as alive without a link.
+    pub fn lacks_link_to(&self, name: &str) -> bool {
+        self.cell(short(hash(name)), false) != Visibility::Linked
+    }
+
     fn cell(&self, name: u32, itself: bool) -> Visibility {
         let gone = match &self.listed {
             ListedHashes::Gone(gone) => gone.contains(&name),

@@ -1,12 +1,12 @@
 //! Finds peers that can forward a request to a member to which this node has no link.
 
 use super::representatives;
-use crate::member::ClusterView;
+use crate::member::{ClusterView, Member, MemberSource};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Returns linked peers to which this node can send a request about the member `to`, the most promising first: the
 /// member itself; representatives and other members of its region; members of regions that reach that region; then
-/// representatives and other members of this node's own region.
+/// representatives and other members of this node's own region. Members that report no link to it come after those that have one.
 pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> Vec<Arc<str>> {
     let Some(member) = view.members.get(to) else { return Vec::new() };
     let mut hops: Vec<Arc<str>> = Vec::new();
@@ -17,7 +17,29 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
     };
     add(&member.name);
     let region = &member.info.region;
-    if *region != view.region {
+    if *region == view.region {
+        let has_link = |other: &&Member| other.is_alive() && view.rows.get(&other.name).is_some_and(|row| !row.lacks_link_to(to));
+        for other in view.of_region(region).filter(|_| member.source == MemberSource::Direct).filter(has_link) {
+            add(&other.name);
+        }
+        // The parts of a split region may still meet through another region.
+        if member.is_alive() {
+            for other in view.alive().filter(|other| other.info.region != *region) {
+                add(&other.name);
+            }
+        }
+        if member.source != MemberSource::Direct {
+            for name in &representatives(view, region) {
+                add(name);
+            }
+        }
+    } else {
+        // If its region is split, the representative that reports the member is on the same side.
+        if let MemberSource::Representative(name) = &member.source
+            && view.members.get(name).is_some_and(|reporter| reporter.info.region == *region)
+        {
+            add(name);
+        }
         for name in &representatives(view, region) {
             add(name);
         }
@@ -124,6 +146,22 @@ mod tests {
         view.regions.get_mut("ap").expect("it is there").reachable_regions = BTreeSet::from(["us".into(), "eu".into()]);
         let linked = BTreeSet::from(["e2", "a1", "s1"].map(Arc::from));
         assert_eq!(next_hops(&view, &linked, "u1").join(" "), "a1 e2");
+    }
+
+    #[test]
+    fn a_neighbour_that_has_no_link_either_comes_last() {
+        let members = "eu/e1 eu/e2 eu/e3 eu/e4";
+        let mut own = view("e1", members);
+        for (name, linked) in [("e3", ["e1", "e4"]), ("e4", ["e1", "e2"])] {
+            let row = crate::visibility::VisibilityRow::of(&view(name, members), Some(&linked.map(Arc::from).into()));
+            own.rows.insert(name.into(), row);
+        }
+        assert_eq!(next_hops(&own, &["e3", "e4"].map(Arc::from).into(), "e2").join(" "), "e4 e3");
+    }
+
+    #[test]
+    fn neighbours_without_a_link_meet_through_another_region() {
+        check("u1", "e2", "u1");
     }
 
     #[test]

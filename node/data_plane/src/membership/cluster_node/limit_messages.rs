@@ -86,8 +86,8 @@ impl ClusterNode {
         } else {
             let view = self.gossip.view();
             let Some(sender) = view.members.get(message.from.as_str()) else { return };
-            // Nodes of this region have links of their own, so that no other node forwards their messages.
-            if sender.info.region == self.node_config.region {
+            // While a neighbour's own link works, no other node may send messages in its name.
+            if sender.info.region == self.node_config.region && self.peers.is_peer_alive(&sender.name) {
                 return;
             }
             (sender.name.clone(), sender.info.region.clone())
@@ -192,13 +192,22 @@ impl ClusterNode {
         }
     }
 
-    /// Sends a message about limits to a member, and returns whether there is a route to it. Inside a region all nodes have direct links.
+    /// Sends a message about limits to a member, and returns whether there is a route to it. Inside a region it goes through a third member
+    /// only while the direct link does not work.
     fn send_limit_message(&self, to: &Arc<str>, message: LimitMessage) -> bool {
-        if message.to.is_empty() {
-            self.peers.send_to_node(to, Frame::Limits(message))
-        } else {
-            self.forward_limit_message(to, message, None)
+        if !message.to.is_empty() {
+            return self.forward_limit_message(to, message, None);
         }
+        if self.peers.is_peer_alive(to) {
+            return self.peers.send_to_node(to, Frame::Limits(message));
+        }
+        let from = self.node_config.name.to_string();
+        let mut relayed = LimitMessage { hops_left: HOPS_MAX, from, to: to.to_string(), ..message.clone() };
+        // A silent link may still deliver. All items but requests for a decision may arrive twice.
+        let is_queued = self.peers.send_to_node(to, Frame::Limits(message));
+        relayed.items.retain(|item| !is_queued || !matches!(item.body, ItemBody::DecisionRequest(_)));
+        let is_relayed = !relayed.items.is_empty() && self.forward_limit_message(to, relayed, None);
+        is_queued || is_relayed
     }
 
     fn forward_limit_message(&self, to: &Arc<str>, message: LimitMessage, from: Option<&str>) -> bool {

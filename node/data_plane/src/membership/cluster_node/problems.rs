@@ -1,10 +1,11 @@
-//! The problems of the cluster as this node sees it: absent members, views and configurations that differ, and its own clock.
+//! The problems of the cluster as this node sees it: absent members, broken links, views and configurations that differ, and its own clock.
 
 use super::ClusterNode;
 use crate::telemetry::problems::{FoundProblems, ProblemKind};
 use cluster::{
     gossip::Membership as _,
     member::{Member, MemberLiveness},
+    topology,
     visibility::{Visibility, VisibilityMatrix},
 };
 use config::format_duration;
@@ -24,6 +25,8 @@ impl ClusterNode {
             let cause = if is_reachable { "it cannot be reached".into() } else { format!("no node of region {region} can be reached") };
             found.add(ProblemKind::MemberGone, &member.name, cause);
         }
+
+        self.report_broken_links(found);
 
         let matrix = VisibilityMatrix::of(&self.gossip.view());
         let is_alive = |name: &str| view.members.get(name).is_some_and(Member::is_alive);
@@ -52,6 +55,21 @@ impl ClusterNode {
             self.peers.links().into_iter().filter_map(|link| Some((link.peer.node.clone(), link.offset_micros?))).collect();
         if let Some((kind, cause)) = judge_clock(offsets) {
             found.add(kind, &view.me, cause);
+        }
+    }
+
+    /// Reports the live members to which this node should have a link and has none. Both ends use the same subject.
+    fn report_broken_links(&self, found: &mut FoundProblems) {
+        let view = self.gossip.view();
+        let failures = self.peers.failed_links();
+        for topology::LinkTarget { name, address } in topology::link_targets(&view) {
+            if !view.members.get(&name).is_some_and(Member::is_alive) || self.peers.is_peer_alive(&name) {
+                continue;
+            }
+            let failure = failures.iter().find(|failure| failure.node.as_ref() == Some(&name));
+            let why = failure.map_or("nothing arrives from it", |failure| &failure.why);
+            let subject = format!("{} and {}", (&name).min(&view.me), (&name).max(&view.me));
+            found.add(ProblemKind::LinkBroken, subject, format_args!("{} cannot connect to {name} at {address}: {why}", view.me));
         }
     }
 }

@@ -41,6 +41,7 @@ kinds! {
     MemberGone "member_gone" Problem 0 "nodes that are down or cut off" "members --views";
     MemberSilent "member_silent" Problem 0 "nodes that did not report their status in time" "members";
     ViewsDisagree "views_disagree" Problem 10 "nodes that some others cannot reach" "members --views";
+    LinkBroken "link_broken" Problem 15 "nodes that reach each other only through others" "actors inspect cluster/links";
     ClockWrong "clock_wrong" Problem 0 "nodes whose clock is wrong" "members";
     DiskFailing "disk_failing" Problem 0 "nodes that cannot write to their disk" "events";
     NodeOverloaded "node_overloaded" Problem 0 "nodes that are overloaded and refuse requests" "events --kind node";

@@ -98,8 +98,15 @@ mod tests {
         let doubts = |reports: &str, reachable: bool, before: &[&str]| {
             let region = RegionView { reachable, health: one(reports), ..RegionView::default() };
             let regions = [("here".into(), RegionView { health: one("0/4"), ..region.clone() }), ("there".into(), region)].into();
-            let view =
-                ClusterView { version: 1, me: "n".into(), region: "here".into(), members: BTreeMap::new(), regions, rows: BTreeMap::new() };
+            let view = ClusterView {
+                version: 1,
+                me: "n".into(),
+                region: "here".into(),
+                members: BTreeMap::new(),
+                regions,
+                rows: BTreeMap::new(),
+                losses: Default::default(),
+            };
             let before = before.iter().map(|name| Arc::from(*name)).collect();
             unhealthy_regions(&view, "shop", &before).iter().map(ToString::to_string).collect::<Vec<_>>()
         };
@@ -127,8 +134,15 @@ mod tests {
             .into_iter()
             .map(|(name, (reachable, health))| (Arc::from(name), RegionView { reachable, health, ..RegionView::default() }))
             .collect();
-        let view =
-            ClusterView { version: 1, me: "n".into(), region: "here".into(), members: BTreeMap::new(), regions, rows: BTreeMap::new() };
+        let view = ClusterView {
+            version: 1,
+            me: "n".into(),
+            region: "here".into(),
+            members: BTreeMap::new(),
+            regions,
+            rows: BTreeMap::new(),
+            losses: Default::default(),
+        };
         let names: Vec<&str> = failover_regions(&view, "shop").into_iter().map(|(name, _)| &**name).collect();
         assert_eq!(names, ["well", "half"]);
         assert!(failover_regions(&view, "unheard").is_empty());

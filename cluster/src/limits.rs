@@ -119,8 +119,12 @@ pub fn reachable_share(seen: usize, known: usize, lost: Duration) -> f64 {
         Ordering::Equal => 0.7,
         Ordering::Less => seen as f64 / known as f64,
     };
-    1.0 - (1.0 - part) * account::share_left_after(lost)
+    let reserved = (1.0 - part) * account::share_left_after(lost);
+    if reserved < RESERVED_MIN { 1.0 } else { 1.0 - reserved }
 }
+
+/// A smaller part of a limit is no longer reserved for lost members, so that the others stop counting as partitioned.
+const RESERVED_MIN: f64 = 0.01;
 
 /// Work that can wait is done at multiples of this interval. Messages for the same peer then leave together, and
 /// threads wake up less often.

@@ -105,6 +105,16 @@ pub struct ClusterView {
     pub regions: BTreeMap<Arc<str>, RegionView>,
     /// Each member's report of which members of this region it sees, by the reporting member's name. This node's own is always included.
     pub rows: BTreeMap<Arc<str>, VisibilityRow>,
+    pub losses: RegionLosses,
+}
+
+/// What is known of the members of this node's region that are gone.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct RegionLosses {
+    /// The members that were lost while this side kept the majority, or that this node has never seen alive.
+    pub presumed_dead: BTreeSet<Arc<str>>,
+    /// The most members from which a live neighbour reports to be cut off. A node that starts during a partition learns of it this way.
+    pub reported: usize,
 }
 
 /// What is known of a region as a whole.
@@ -123,6 +133,13 @@ pub struct RegionView {
 impl Member {
     pub fn is_alive(&self) -> bool {
         self.liveness == MemberLiveness::Alive
+    }
+
+    pub fn gone_since(&self) -> Option<Instant> {
+        match self.liveness {
+            MemberLiveness::Gone { since } => Some(since),
+            MemberLiveness::Alive | MemberLiveness::Left => None,
+        }
     }
 }
 
@@ -154,7 +171,7 @@ impl ClusterView {
             regions.insert((*region).into(), RegionView { reachable: true, ..RegionView::default() });
         }
         let region = known.get(me).map_or_else(|| "".into(), |member: &Member| member.info.region.clone());
-        Self { version: 1, me: me.into(), region, members: known, regions, rows: BTreeMap::new() }
+        Self { version: 1, me: me.into(), region, members: known, regions, rows: BTreeMap::new(), losses: RegionLosses::default() }
     }
 
     /// Returns the live members of all regions, including this node.
@@ -164,6 +181,16 @@ impl ClusterView {
 
     pub fn of_region<'a>(&'a self, region: &'a str) -> impl Iterator<Item = &'a Member> {
         self.members.values().filter(move |member| &*member.info.region == region)
+    }
+
+    /// The number of live members of this node's region, including this node.
+    pub fn live_in_region(&self) -> usize {
+        self.of_region(&self.region).filter(|member| member.is_alive()).count().max(1)
+    }
+
+    /// Returns when each member of this region was lost that may be serving on the other side of a partition.
+    pub fn lost_neighbours(&self) -> impl Iterator<Item = Instant> {
+        self.of_region(&self.region).filter(|member| !self.losses.presumed_dead.contains(&member.name)).filter_map(Member::gone_since)
     }
 
     /// The members by the configuration that they serve. More than one configuration is worth a warning if it lasts.

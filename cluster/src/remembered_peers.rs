@@ -87,7 +87,16 @@ mod tests {
 
     fn peer(region: &str, name: &str) -> KnownPeer {
         let address = ([10, 0, 0, 1], 7900).into();
-        KnownPeer { name: name.into(), address, region: region.into(), zone: "z".into(), seen: 2 * DAY, generation: 1, is_former: false }
+        KnownPeer {
+            name: name.into(),
+            address,
+            region: region.into(),
+            zone: "z".into(),
+            seen: 2 * DAY,
+            generation: 1,
+            is_former: false,
+            is_presumed_dead: false,
+        }
     }
 
     fn missing(remembered: &RememberedPeers) -> Vec<&str> {

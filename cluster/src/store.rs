@@ -238,6 +238,15 @@ impl NodeStore {
         self.write(PEERS, serde_json::to_vec(&peers).expect("names and addresses are JSON"))
     }
 
+    /// Marks these stored peers as presumed dead, and writes the list to disk.
+    pub fn mark_presumed_dead(&self, names: &BTreeSet<Arc<str>>) -> Result<(), StoreError> {
+        let mut peers = self.peers();
+        for peer in &mut peers {
+            peer.is_presumed_dead |= names.contains(&peer.name);
+        }
+        self.write(PEERS, serde_json::to_vec(&peers).expect("names and addresses are JSON"))
+    }
+
     /// The node's certificate and key.
     pub fn credentials(&self) -> Option<Credentials> {
         self.read(CREDENTIALS, Credentials::read)

@@ -51,11 +51,7 @@ pub fn link_targets(view: &ClusterView) -> Vec<LinkTarget> {
 
 /// Selects up to `GONE_DIALED` of the most recently lost members for the node `me` to dial. The selection differs between nodes.
 fn recently_lost<'a>(me: &str, mut gone: Vec<&'a Member>) -> impl Iterator<Item = &'a Member> {
-    let since = |member: &Member| match member.liveness {
-        MemberLiveness::Gone { since } => Some(since),
-        MemberLiveness::Alive | MemberLiveness::Left => None,
-    };
-    gone.cold_sort_by_key(|member| std::cmp::Reverse(since(member)));
+    gone.cold_sort_by_key(|member| std::cmp::Reverse(member.gone_since()));
     gone.truncate(4 * GONE_DIALED);
     gone.cold_sort_by_key(|member| score(me, &member.name));
     gone.into_iter().take(GONE_DIALED)

@@ -10,6 +10,7 @@
 //! | `s` `c` `l` | both | state, configuration, load |
 //! | `g` | region | the seconds after which the member is to be forgotten once it is gone, if that is less than a day |
 //! | `h/SERVICE` | both | usable and total endpoints, as judged by the member; in the world ring, by its region |
+//! | `p` | region | how many members may be behind a partition, if this side has no majority |
 //! | `v` | region | the visibility row |
 //! | `x/NAME` `X/REGION` | both | forget the member or region up to this generation |
 //! | `w` | both | `1`: the member is a representative, and the keys below are valid |
@@ -55,6 +56,7 @@ pub(super) struct PublishedState {
     pub(super) load: u8,
     pub(super) forget_after: Option<Duration>,
     pub(super) health: BTreeMap<Arc<str>, ServiceHealth>,
+    pub(super) cut_off_from: u16,
     pub(super) row: Option<VisibilityRow>,
     pub(super) forgotten: BTreeMap<Arc<str>, u64>,
     pub(super) forgotten_regions: BTreeMap<Arc<str>, u64>,
@@ -111,6 +113,7 @@ impl PublishedState {
                 self.row = value.and_then(VisibilityRow::read);
                 return (self.row.is_some() == value.is_some()).then_some(());
             }
+            ("p", value) => self.cut_off_from = value.map_or(Some(0), number)?,
             ("w", value) => self.is_representative = value == Some("1"),
             ("n", value) => self.heard_regions = value.map_or_else(|| Some(BTreeSet::new()), |value| names(value, REGIONS_MAX))?,
             ("e", value) => self.ended = value == Some("1"),

@@ -38,7 +38,7 @@ pub(super) struct IncarnationStatus {
     pub(super) live: bool,
     pub(super) heartbeat: u64,
     /// When the member's heartbeat counter was last seen to increase in gossip.
-    heard_at: Instant,
+    pub(super) heard_at: Instant,
     /// Since when the member's heartbeat counter has kept increasing, without a pause longer than `HEARD_FOR`.
     steady_since: Instant,
     pub(super) version: u64,

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     health::{self, ServiceHealth},
-    member::{ClusterView, Member, MemberInfo, MemberLiveness, MemberSource, MemberState, RegionView},
+    member::{ClusterView, Member, MemberInfo, MemberLiveness, MemberSource, MemberState, RegionLosses, RegionView},
     topology,
     visibility::VisibilityRow,
 };
@@ -31,6 +31,7 @@ use std::{
 
 mod departures;
 mod early_forgetting;
+mod losses;
 mod other_regions;
 mod own_region;
 mod remote_members;
@@ -39,6 +40,7 @@ mod state_publisher;
 mod world_entry;
 
 use early_forgetting::EarlyForgotten;
+use losses::Losses;
 use other_regions::OtherRegions;
 use representative_role::RepresentativeRole;
 pub(super) use state_publisher::GossipKeyChange;
@@ -70,6 +72,9 @@ pub(super) struct ViewBuilder {
     others: BTreeMap<Arc<str>, OtherRegionMember>,
     forgotten: ForgottenMembers,
     early_forgotten: EarlyForgotten,
+    losses: Losses,
+    /// Whether this node has run for long enough to notice partitions by itself.
+    has_own_history: bool,
     /// The members that have announced on their peer link that they leave the cluster, each with its generation (run number) and the time
     /// of the announcement.
     leaving_peers: BTreeMap<Arc<str>, (u64, Instant)>,
@@ -143,6 +148,8 @@ impl ViewBuilder {
             others: BTreeMap::new(),
             forgotten: ForgottenMembers::default(),
             early_forgotten: EarlyForgotten::default(),
+            losses: Losses::default(),
+            has_own_history: false,
             leaving_peers: BTreeMap::new(),
             linked: None,
             contacting_regions: BTreeSet::new(),
@@ -156,6 +163,7 @@ impl ViewBuilder {
                 members: BTreeMap::new(),
                 regions: BTreeMap::new(),
                 rows: BTreeMap::new(),
+                losses: RegionLosses::default(),
             }),
             me,
             info,
@@ -285,6 +293,7 @@ impl ViewBuilder {
             members: BTreeMap::new(),
             regions: BTreeMap::new(),
             rows: BTreeMap::new(),
+            losses: self.region_losses(),
         };
         view.members = self.ours.iter().map(|(name, ours)| (Arc::clone(name), ours.member.clone())).collect();
         for (name, other) in &self.others {
@@ -314,8 +323,7 @@ impl ViewBuilder {
         // The last row that a member behind a partition has published dates from before the partition.
         let has_current_row = |ours: &OwnRegionMember| !ours.member.is_alive() || ours.member.source == MemberSource::Direct;
         for (name, ours) in self.ours.iter().filter(|(name, ours)| **name != self.me && has_current_row(ours)) {
-            let id = IncarnationId { name: Arc::clone(name), incarnation: ours.incarnation, address: ours.member.info.address };
-            if let Some(row) = self.region.get(&id).and_then(|status| status.published.row.clone()) {
+            if let Some(row) = self.status_of(ours).and_then(|status| status.published.row.clone()) {
                 view.rows.insert(Arc::clone(name), row);
             }
         }

@@ -95,6 +95,8 @@ pub struct AccountContext {
     pub live_nodes: usize,
     /// The fraction of the region's rate limit share for the nodes that are reachable: [`super::reachable_share`].
     pub reachable_share: f64,
+    /// The same for limits with `partitioned = "keep"`. It does not grow while a partition lasts.
+    pub kept_share: f64,
     /// Set if this node has restarted and has not found all its former peers again: the fraction of a rate limit that belongs to the nodes
     /// that it has found. It caps their share of limits with `partitioned = "keep"`.
     pub share_beside_missed: Option<f64>,

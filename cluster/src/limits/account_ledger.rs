@@ -150,6 +150,7 @@ mod tests {
             unreachable_regions: BTreeMap::new(),
             live_nodes: 2,
             reachable_share: 1.0,
+            kept_share: 1.0,
             share_beside_missed: None,
             other_region_starts: 0,
             lost_nodes: 0,

@@ -3,6 +3,7 @@
 
 use super::{AccountContext, placement, reachable_share};
 use crate::member::{ClusterView, Member, MemberLiveness, MemberState};
+use config::ColdSort as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -37,11 +38,13 @@ pub struct KeyOwners {
     gone_nodes: usize,
     /// When members of this region have recently started.
     recent_starts: Vec<Instant>,
-    /// The number of live members of this region. The next two fields are the number of its members that have not left on purpose, and when
-    /// a member last stopped responding.
+    /// The number of live members of this region, and (next field) of its members that have not left on purpose.
     seen: usize,
     known: usize,
-    lost: Option<Instant>,
+    /// When each member of this region was lost that may be behind a partition, the latest first.
+    lost: Vec<Instant>,
+    /// The number of such members that neighbours report.
+    reported_lost: usize,
     /// How many other nodes this node remembers from its previous run, and since when it has waited to hear from them; `None` once it has
     /// seen any other node.
     remembered_nodes: Option<(usize, Instant)>,
@@ -106,7 +109,8 @@ impl KeyOwners {
             recent_starts: Vec::new(),
             seen: 1,
             known: 1,
-            lost: None,
+            lost: Vec::new(),
+            reported_lost: 0,
             remembered_nodes: None,
             is_linked: false,
             missed: MissedNodes::default(),
@@ -178,11 +182,9 @@ impl KeyOwners {
         let ours = || view.of_region(&view.region).filter(|member| member.liveness != MemberLiveness::Left);
         self.seen = ours().filter(|member| member.is_alive()).count();
         self.known = ours().count();
-        let lost = |member: &Member| match member.liveness {
-            MemberLiveness::Gone { since } => Some(since),
-            MemberLiveness::Alive | MemberLiveness::Left => None,
-        };
-        self.lost = ours().filter_map(lost).max();
+        self.lost = view.lost_neighbours().collect();
+        self.lost.cold_sort_by_key(|since| std::cmp::Reverse(*since));
+        self.reported_lost = view.losses.reported;
         if self.known > 1 || self.regions.len() > 1 {
             self.remembered_nodes = None;
         }
@@ -296,12 +298,15 @@ impl KeyOwners {
         let seen = self.seen.max(1);
         let patience = if self.is_linked { SEEN_WITHIN } else { LINKED_WITHIN };
         let expected = self.remembered_nodes.filter(|(_, since)| now < *since + patience);
-        let (known, lost) = expected.map_or((self.known, self.lost), |(others, since)| (others + 1, Some(since)));
-        let lost = lost.map(|lost| now.saturating_duration_since(lost)).unwrap_or_default();
-        let reachable_share = reachable_share(seen, known.max(seen), lost);
+        let beside = |lost: usize, since: Instant| reachable_share(seen, seen + lost, now.saturating_duration_since(since));
+        // Each loss expires by its own age, so that a new one does not renew the claim of older ones.
+        let shares = self.lost.iter().enumerate().map(|(later, since)| beside(later + 1, *since));
+        let reachable_share = expected.map_or_else(|| shares.fold(1.0, f64::min), |(others, since)| beside(others, since));
+        let lost = self.lost.len().max(self.reported_lost);
         let regions = self.regions.len() as f64;
-        let share_beside_missed = super::reachable_share(seen, self.known.max(seen) + self.missed.in_region, Duration::ZERO) * regions
-            / (regions + self.missed.regions as f64);
+        let share_beside_missed =
+            beside(lost.max(self.lost.len() + self.missed.in_region), now) * regions / (regions + self.missed.regions as f64);
+        let kept_share = beside(lost, now).min(reachable_share);
         self.recent_starts.retain(|since| now < *since + REPORTED_WITHIN);
         let gone_nodes = self.gone_nodes + self.recent_starts.len();
         AccountContext {
@@ -309,6 +314,7 @@ impl KeyOwners {
             unreachable_regions,
             live_nodes: seen,
             reachable_share,
+            kept_share,
             share_beside_missed: (self.missed != MissedNodes::default()).then_some(share_beside_missed).filter(|share| *share < 1.0),
             other_region_starts: self.other_region_starts,
             lost_nodes: gone_nodes,

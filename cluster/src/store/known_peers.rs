@@ -23,6 +23,9 @@ pub struct KnownPeer {
     /// Whether the cluster no longer lists the peer. Its address is still worth dialing.
     #[serde(default)]
     pub is_former: bool,
+    /// Whether the peer was lost while this node's side kept the majority. No share of a limit is reserved for it after a restart.
+    #[serde(default)]
+    pub is_presumed_dead: bool,
 }
 
 /// Merges the stored peers with the current ones, and returns those to keep, the last seen first.

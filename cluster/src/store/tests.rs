@@ -1,3 +1,5 @@
+mod known_peers;
+
 use super::*;
 use crate::{FileStamp, keyring::SecretKey};
 use config::Secret;
@@ -190,7 +192,16 @@ fn at(milliseconds: u64) -> SystemTime {
 
 fn peer(name: &str, zone: &str, seen: u64) -> KnownPeer {
     let address = SocketAddr::from(([192, 0, 2, 1], 7900));
-    KnownPeer { name: name.into(), address, region: "west".into(), zone: zone.into(), seen, generation: 1, is_former: false }
+    KnownPeer {
+        name: name.into(),
+        address,
+        region: "west".into(),
+        zone: zone.into(),
+        seen,
+        generation: 1,
+        is_former: false,
+        is_presumed_dead: false,
+    }
 }
 
 fn credentials() -> Credentials {
@@ -474,19 +485,6 @@ fn no_completed_write_to_an_open_file_is_lost_when_the_power_fails() {
 fn open_again(node_store: NodeStore, disk: &Arc<Faulty>) -> NodeStore {
     drop(node_store);
     open(disk)
-}
-
-#[test]
-fn peers_seen_last_are_kept_but_not_all_from_one_zone() {
-    let crowd = (0..100).map(|index| peer(&format!("a{index}"), "1", 1000 + index)).collect();
-    let few = vec![peer("b", "2", 1), peer("c", "3", 2), peer("a99", "1", 3)];
-    let kept = select_peers(few, crowd);
-    let names: Vec<&str> = kept.iter().map(|peer| &*peer.name).collect();
-    assert_eq!(names.len(), PEERS_MAX);
-    assert_eq!((names[0], &names[62..]), ("a99", &["c", "b"][..]));
-    assert_eq!(kept[0].seen, 1099, "the last that was heard of a peer counts");
-    let moved = KnownPeer { address: ([10, 0, 0, 9], 1).into(), ..peer("a", "1", 5) };
-    assert_eq!(select_peers(vec![peer("a", "1", 9_999)], vec![moved.clone()]), [moved], "and not what a clock has said that ran ahead");
 }
 
 proptest! {

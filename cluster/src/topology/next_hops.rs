@@ -82,6 +82,7 @@ mod tests {
             members: BTreeMap::new(),
             regions: BTreeMap::new(),
             rows: BTreeMap::new(),
+            losses: Default::default(),
         };
         for word in members.split(' ') {
             let (seen, word) = match word.strip_prefix('-') {

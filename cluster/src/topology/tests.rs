@@ -52,6 +52,7 @@ fn view(me: &str, regions: &[(&str, &str)]) -> ClusterView {
         members: all.into_iter().map(|member| (Arc::clone(&member.name), member)).collect(),
         regions: regions.iter().map(|(name, _)| (Arc::from(*name), RegionView::default())).collect(),
         rows: BTreeMap::new(),
+        losses: Default::default(),
     }
 }
 

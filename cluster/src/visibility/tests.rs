@@ -36,6 +36,7 @@ fn view(words: &str) -> ClusterView {
         members: members.into_iter().map(|member| (Arc::clone(&member.name), member)).collect(),
         regions: BTreeMap::from([("eu".into(), RegionView::default())]),
         rows: BTreeMap::new(),
+        losses: Default::default(),
     }
 }
 

@@ -7,7 +7,7 @@
 //! whole region stops responding, they remember it for a day.
 
 use super::{IncarnationId, OwnRegionMember, RingTable};
-use crate::member::{MemberLiveness, MemberSource};
+use crate::member::MemberSource;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -23,10 +23,7 @@ const NAMED_AFTERWARDS: Duration = Duration::from_secs(15 * 60);
 /// Returns the members of this region that can be forgotten: they have been gone for their `forget_after` time, and more members are in
 /// contact than fell silent with them. `ours` includes this node.
 pub(super) fn due(ours: &BTreeMap<Arc<str>, OwnRegionMember>, now: Instant) -> BTreeSet<Arc<str>> {
-    let silent_since = |known: &OwnRegionMember| match known.member.liveness {
-        MemberLiveness::Gone { since } => Some(since),
-        MemberLiveness::Alive | MemberLiveness::Left => None,
-    };
+    let silent_since = |known: &OwnRegionMember| known.member.gone_since();
     let gone: Vec<Instant> = ours.values().filter_map(silent_since).collect();
     let in_contact = ours.values().filter(|known| known.member.is_alive() && known.member.source == MemberSource::Direct).count();
     let is_due = |known: &OwnRegionMember| {

@@ -3,7 +3,7 @@
 use super::{ENTRY_COUNT_BITS, GONE_MAX, LEFT_FOR, NAMED_FOR, OwnRegionMember, ViewBuilder, early_forgetting, other_regions::OtherRegions};
 use crate::{
     gossip::{chitchat_format::IncarnationId, member_record::MemberRecord, ring_table::IncarnationStatus},
-    member::{Member, MemberInfo, MemberLiveness, MemberSource, MemberState, REMEMBERED_FOR},
+    member::{Member, MemberInfo, MemberLiveness, MemberSource, MemberState, REMEMBERED_FOR, RegionLosses},
     planted,
 };
 use std::{
@@ -15,6 +15,9 @@ use std::{
 /// After a node has rejoined its region's gossip group, it keeps its previous view of the cluster for this time, until it has received
 /// current information.
 pub(super) const RESUMES_FOR: Duration = Duration::from_secs(8);
+
+/// How long after its start a node takes over from its neighbours that their side of a partition has no majority.
+const LEARNS_LOSSES_FOR: Duration = Duration::from_secs(30);
 
 impl ViewBuilder {
     /// Updates the members of this region. For each name the newest live incarnation counts, or the newest if none is
@@ -82,7 +85,8 @@ impl ViewBuilder {
             }
             let since = match member.liveness {
                 MemberLiveness::Alive => now,
-                MemberLiveness::Gone { since } if now < since + REMEMBERED_FOR => since,
+                // A side without a majority has to know of the other side for as long as a partition lasts.
+                MemberLiveness::Gone { since } if now < since + REMEMBERED_FOR || self.losses.counts(&name) => since,
                 MemberLiveness::Gone { .. } => {
                     last = last.or(Some((name, known)));
                     continue;
@@ -109,6 +113,42 @@ impl ViewBuilder {
             self.early_forgotten.insert(name, forgotten.unwrap_or_default(), now);
         }
         self.ours = ours;
+        self.update_losses(now);
+    }
+
+    fn update_losses(&mut self, now: Instant) {
+        let (mut alive, mut gone) = (BTreeMap::new(), BTreeMap::new());
+        for (name, known) in &self.ours {
+            let heartbeats = self.status_of(known).filter(|_| *name != self.me && known.member.source == MemberSource::Direct);
+            match known.member.liveness {
+                MemberLiveness::Alive => _ = alive.insert(Arc::clone(name), heartbeats.map_or(now, |status| status.heard_at)),
+                MemberLiveness::Gone { since } => _ = gone.insert(Arc::clone(name), since),
+                MemberLiveness::Left => {}
+            }
+        }
+        self.losses.update(&alive, &gone);
+        self.has_own_history |= self.entered.is_some_and(|entered| now >= entered + LEARNS_LOSSES_FOR);
+    }
+
+    pub(super) fn region_losses(&self) -> RegionLosses {
+        let mut losses = RegionLosses::default();
+        for (name, known) in self.ours.iter().filter(|(name, _)| **name != self.me) {
+            if known.member.gone_since().is_some() && !self.losses.counts(name) {
+                losses.presumed_dead.insert(Arc::clone(name));
+            } else if let Some(status) = self.status_of(known).filter(|status| status.is_present()) {
+                losses.reported = losses.reported.max(status.published.cut_off_from.into());
+            }
+        }
+        // A member that comes back from a partition may still miss members that have long left. That must not cut off the others.
+        if self.has_own_history {
+            losses.reported = losses.reported.min(self.view.losses.reported);
+        }
+        losses
+    }
+
+    pub(super) fn status_of(&self, known: &OwnRegionMember) -> Option<&IncarnationStatus> {
+        let Member { name, info, .. } = &known.member;
+        self.region.get(&IncarnationId { name: Arc::clone(name), incarnation: known.incarnation, address: info.address })
     }
 
     /// Adds members of this region that are only heard through other regions. They count as alive, so that this node dials them and they

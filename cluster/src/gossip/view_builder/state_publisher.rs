@@ -137,6 +137,10 @@ impl ViewBuilder {
         if self.info.forget_after < REMEMBERED_FOR {
             wanted.insert("g".to_owned(), self.info.forget_after.as_secs().to_string());
         }
+        let lost = self.view.lost_neighbours().count();
+        if lost >= self.view.live_in_region() {
+            wanted.insert("p".to_owned(), lost.to_string());
+        }
         let members = self.ours.len();
         let publisher = &mut self.region_publisher;
         wanted.extend(publisher.paced(summaries("h/", &self.info.health), "h/", members, now));

@@ -3,6 +3,7 @@
 
 use super::{Account, AccountContext, ItemStamp, RegionReport, SHARE_HELD_FOR};
 use crate::limits::REPORT_TIMEOUT;
+use config::PartitionPolicy;
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -144,7 +145,8 @@ impl Account {
         let regions =
             context.regions - unreachable.values().filter(|since| self.share_left(**since, now) < DEAD).count().min(context.regions - 1);
         unreachable.retain(|_, since| self.share_left(*since, now) >= DEAD);
-        AccountContext { unreachable_regions: unreachable, regions, ..context.clone() }
+        let reachable_share = if self.terms.partitioned == PartitionPolicy::Keep { context.kept_share } else { context.reachable_share };
+        AccountContext { unreachable_regions: unreachable, regions, reachable_share, ..context.clone() }
     }
 
     /// Returns, for each other region, since when it has been silent about this rate limit key: the latest `silent_since` of its nodes that

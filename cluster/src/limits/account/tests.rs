@@ -27,6 +27,7 @@ impl Scene {
             unreachable_regions: BTreeMap::new(),
             live_nodes: 4,
             reachable_share: 1.0,
+            kept_share: 1.0,
             share_beside_missed: None,
             other_region_starts: 0,
             lost_nodes: 0,

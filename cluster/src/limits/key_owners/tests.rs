@@ -12,7 +12,7 @@ fn view(version: u64, members: &str, now: Instant) -> ClusterView {
     let members_of = BTreeMap::new();
     let regions = BTreeMap::new();
     let rows = BTreeMap::new();
-    let mut view = ClusterView { version, me, region, members: members_of, regions, rows };
+    let mut view = ClusterView { version, me, region, members: members_of, regions, rows, losses: Default::default() };
     for word in members.split_whitespace() {
         let (seen, state, word) = match word.split_at(1) {
             ("-", word) => (MemberLiveness::Gone { since: now }, MemberState::Serving, word),
@@ -198,4 +198,37 @@ fn a_restarted_node_knows_its_part_beside_the_members_that_it_misses() {
         key_owners.set_missed(MissedNodes { in_region, regions });
         assert_eq!(key_owners.account_context(now + Duration::from_secs(3_600)).share_beside_missed, part);
     }
+}
+
+fn shares(view: &ClusterView, now: Instant) -> (f64, f64) {
+    let mut key_owners = key_owners();
+    key_owners.apply_view(view, now);
+    let context = key_owners.account_context(now);
+    (context.reachable_share, context.kept_share)
+}
+
+#[test]
+fn members_that_are_presumed_dead_take_no_share() {
+    let now = Instant::now();
+    let mut view = view(1, "eu/e1 eu/e2 -eu/e3 -eu/e4 -eu/e5", now);
+    view.losses.presumed_dead = ["e4", "e5"].map(Arc::from).into();
+    assert_eq!(shares(&view, now), (1.0, 1.0));
+}
+
+#[test]
+fn a_new_loss_does_not_renew_an_expired_claim_and_with_keep_none_expires() {
+    let start = Instant::now();
+    let later = start + Duration::from_secs(3_600);
+    let mut view = view(1, "eu/e1 eu/e2 eu/e3 -eu/e4 -eu/e5 -eu/e6 -eu/e7 -eu/e8", start);
+    assert_eq!((shares(&view, start), shares(&view, later)), ((0.375, 0.375), (1.0, 0.375)));
+    view.members.get_mut("e3").expect("a member").liveness = MemberLiveness::Gone { since: later };
+    assert_eq!(shares(&view, later), (1.0, 0.25));
+}
+
+#[test]
+fn with_keep_a_node_that_starts_in_a_partition_takes_the_share_of_its_side() {
+    let now = Instant::now();
+    let mut view = view(1, "eu/e1 eu/e2", now);
+    view.losses.reported = 6;
+    assert_eq!(shares(&view, now).1, 0.25);
 }

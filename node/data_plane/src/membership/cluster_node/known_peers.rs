@@ -35,6 +35,7 @@ impl ClusterNode {
             let now = self.world.now();
             self.forget_departed_peers(&view, now).await;
             self.mark_former_peers().await;
+            self.mark_dead_peers(&view).await;
             let interval = match self.has_room_for_new_peers(&view) {
                 Some(true) => SAVE_INTERVAL_NEW,
                 Some(false) => SAVE_INTERVAL_FULL,
@@ -65,13 +66,24 @@ impl ClusterNode {
         }
     }
 
+    async fn mark_dead_peers(&self, view: &ClusterView) {
+        let dead = view.losses.presumed_dead.clone();
+        let has_majority = view.losses.reported < view.live_in_region();
+        if has_majority && self.store.peers().iter().any(|peer| !peer.is_presumed_dead && dead.contains(&peer.name)) {
+            let store = self.store.clone();
+            // A failed write is repeated with the next one.
+            let _ = offload(&*self.world, move || store.mark_presumed_dead(&dead)).await;
+        }
+    }
+
     /// If a live member is not yet stored on disk with its current address and generation, returns whether the list of stored peers has
     /// room for more. Otherwise returns `None`.
     fn has_room_for_new_peers(&self, view: &ClusterView) -> Option<bool> {
         let saved = self.store.peers();
         let is_saved = |member: &Member| {
-            let is_current =
-                |peer: &KnownPeer| !peer.is_former && (peer.address, peer.generation) == (member.info.address, member.generation);
+            let is_current = |peer: &KnownPeer| {
+                !peer.is_former && !peer.is_presumed_dead && (peer.address, peer.generation) == (member.info.address, member.generation)
+            };
             saved.iter().any(|peer| peer.name == member.name && is_current(peer))
         };
         let mut others = view.alive().filter(|member| member.name != view.me);
@@ -92,6 +104,7 @@ impl ClusterNode {
                 seen,
                 generation: member.generation,
                 is_former: false,
+                is_presumed_dead: false,
             })
             .collect();
         if peers.is_empty() {

@@ -46,7 +46,8 @@ impl ClusterNode {
         let remembered = self.remembered_peers(&view);
         let regions: BTreeSet<_> =
             remembered.missing().map(|peer| &peer.region).filter(|region| !view.regions.contains_key(*region)).cold_collect();
-        MissedNodes { in_region: remembered.missing().filter(|peer| peer.region == view.region).count(), regions: regions.len() }
+        let in_region = remembered.missing().filter(|peer| peer.region == view.region && !peer.is_presumed_dead).count();
+        MissedNodes { in_region, regions: regions.len() }
     }
 
     fn remembered_peers(&self, view: &ClusterView) -> MutexGuard<'_, RememberedPeers> {

@@ -13,6 +13,9 @@ use std::{
 /// In a cluster of up to this many nodes, every node stores the usage of every quota key, so that any single disk or backup has all usage.
 const ALL_HOLD_MAX: usize = 5;
 
+/// In a larger cluster, at least this many nodes store the usage of a quota key, so that it survives the loss of any two.
+const HOLDERS_MIN: usize = 3;
+
 /// How long after its start a node may not yet have reported the rate limit tokens that it admitted before it saw other nodes.
 const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 
@@ -32,6 +35,8 @@ pub struct KeyOwners {
     /// A cache of the nodes that hold quota accounts, by hash slot.
     quota_holders: BTreeMap<usize, Vec<LimitNode>>,
     generations: BTreeMap<Arc<str>, u64>,
+    /// The region and the zone of each live member.
+    zones: BTreeMap<Arc<str>, (Arc<str>, Arc<str>)>,
     /// How many starts of members of other regions this node has seen, and (next field) how many members of reachable regions have stopped
     /// responding.
     other_region_starts: u64,
@@ -104,6 +109,7 @@ impl KeyOwners {
             regions,
             quota_holders: BTreeMap::new(),
             generations: BTreeMap::new(),
+            zones: BTreeMap::new(),
             other_region_starts: 0,
             gone_nodes: 0,
             recent_starts: Vec::new(),
@@ -149,6 +155,7 @@ impl KeyOwners {
         }
         self.version = view.version;
         self.quota_holders.clear();
+        self.zones = view.alive().map(|it| (Arc::clone(&it.name), (Arc::clone(&it.info.region), Arc::clone(&it.info.zone)))).collect();
         let generations = view.members.values().map(|member| (Arc::clone(&member.name), member.generation)).collect();
         let before = std::mem::replace(&mut self.generations, generations);
         let has_started = |member: &&Member| before.get(&member.name).is_none_or(|before| *before < member.generation);
@@ -233,7 +240,7 @@ impl KeyOwners {
     }
 
     /// Returns the nodes that hold the quota account of a key: its owner in each reachable region, this region's first.
-    /// If there is only one region, a second member of it holds the account, too. In a small cluster all nodes do.
+    /// With fewer than three regions, further members hold the account, in other zones if possible. In a small cluster all nodes do.
     pub fn quota_holders(&mut self, key: u64) -> Vec<LimitNode> {
         let slot = placement::hash_slot(key);
         if let Some(holders) = self.quota_holders.get(&slot) {
@@ -251,13 +258,22 @@ impl KeyOwners {
         if reachable.len() <= ALL_HOLD_MAX {
             let others = reachable.into_iter().filter(|node| holders.iter().all(|holder| holder.name != node.name)).collect::<Vec<_>>();
             holders.extend(others);
-        } else if holders.len() == 1 {
-            let rest: Vec<&Arc<str>> = self.nodes_in_region().filter(|name| **name != here).collect();
-            let next = placement::owner(slot, rest.iter().map(|name| &***name)).map(|at| Arc::clone(rest[at]));
-            holders.extend(next.map(|name| self.limit_node(&name, false)));
+        } else {
+            for _ in holders.len()..HOLDERS_MIN {
+                holders.extend(self.next_holder(slot, &holders, &reachable));
+            }
         }
         self.quota_holders.insert(slot, holders.clone());
         holders
+    }
+
+    /// Chooses one more holder for the quota accounts of a hash slot. The choice is the same in every region.
+    fn next_holder(&self, slot: usize, holders: &[LimitNode], nodes: &[LimitNode]) -> Option<LimitNode> {
+        let zones: Vec<_> = holders.iter().map(|holder| self.zones.get(&holder.name)).collect();
+        let rest = nodes.iter().filter(|node| !holders.contains(node));
+        let (beside, elsewhere): (Vec<_>, Vec<_>) = rest.partition(|node| zones.contains(&self.zones.get(&node.name)));
+        let candidates = if elsewhere.is_empty() { beside } else { elsewhere };
+        placement::owner(slot, candidates.iter().map(|node| &*node.name)).map(|at| candidates[at].clone())
     }
 
     /// All reachable nodes that may own (coordinate) limit keys, this node included.

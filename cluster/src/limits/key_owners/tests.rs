@@ -173,7 +173,7 @@ fn quota_accounts_have_holders_by_the_size_of_the_cluster() {
     key_owners.apply_view(&view(1, "eu/e1 eu/e2 us/u1 us/u2 ap/a1", now), now);
     assert!(keys().all(|key| key_owners.quota_holders(key).len() == 5 && key_owners.quota_holders(key)[0].name == key_owners.owner_in_region(key)));
     key_owners.apply_view(&view(2, "eu/e1 eu/e2 eu/e3 eu/e4 eu/e5 eu/e6", now), now);
-    assert!(keys().all(|key| key_owners.quota_holders(key).len() == 2 && key_owners.quota_holders(key)[0].name == key_owners.owner_in_region(key)));
+    assert!(keys().all(|key| key_owners.quota_holders(key).len() == 3 && key_owners.quota_holders(key)[0].name == key_owners.owner_in_region(key)));
     key_owners.apply_view(&view(3, "eu/e1 eu/e2 eu/e3 us/u1 us/u2 ap/a1", now), now);
     for key in keys() {
         let holders: Vec<(Arc<str>, bool)> =
@@ -231,4 +231,24 @@ fn with_keep_a_node_that_starts_in_a_partition_takes_the_share_of_its_side() {
     let mut view = view(1, "eu/e1 eu/e2", now);
     view.losses.reported = 6;
     assert_eq!(shares(&view, now).1, 0.25);
+}
+
+#[test]
+fn all_members_choose_the_same_three_holders_of_a_quota_in_at_least_two_zones() {
+    let now = Instant::now();
+    for members in ["eu/e1 eu/e2 eu/e3 eu/e4 eu/e5 eu/x1", "eu/e1 eu/e2 eu/e3 eu/e4 us/x1 us/x2"] {
+        let mut view = view(1, members, now);
+        for member in view.members.values_mut() {
+            Arc::make_mut(&mut member.info).zone = member.name[..1].into();
+        }
+        let [here, there] = ["e1", "x1"].map(|me| {
+            let view = ClusterView { me: me.into(), region: view.members[me].info.region.clone(), ..view.clone() };
+            let mut owners = KeyOwners::new(view.me.clone(), view.region.clone());
+            owners.apply_view(&view, now);
+            let names = |slot: u64| owners.quota_holders(slot << 54).into_iter().map(|node| node.name).collect();
+            (0..1_024).map(names).collect::<Vec<BTreeSet<_>>>()
+        });
+        assert_eq!(here, there);
+        assert!(here.iter().all(|names| names.len() == 3 && ["e", "x"].iter().all(|zone| names.iter().any(|name| name.starts_with(zone)))));
+    }
 }

@@ -10,6 +10,7 @@ pub mod documents;
 pub mod gossip;
 pub mod health;
 pub mod hybrid_clock;
+pub mod isolation;
 pub mod join_token;
 pub mod keyring;
 pub mod limits;

@@ -40,7 +40,8 @@ section! {
         plan: SharedStr,
         /// Whether authentication is enforced. `shadow` admits requests without a valid credential and only counts them.
         mode: LimitMode = "enforce",
-        /// For `api_key`: how long a node that has lost contact with a whole region still accepts keys, which may have been revoked there.
+        /// For `api_key`: how long a node that is cut off from another region, or from half of its own, still accepts keys, which may have
+        /// been revoked there.
         /// For `oidc`: how long a session stays valid after its token has expired, while the token cannot be refreshed. After that time,
         /// callers get 503.
         stale_ok: DurationOrForever = "forever",

@@ -26,8 +26,8 @@ section! {
         /// Timeout for a cache lookup at a peer or in Redis, at most 1s. When it expires, the node fetches the response itself, and skips
         /// such lookups until the peer or Redis has responded to a probe in time.
         wait: Duration = "100ms",
-        /// How long cached responses are still served while a whole region, which may have purged them, is unreachable. Default: until they
-        /// expire.
+        /// How long cached responses are still served while the node is cut off from another region, or from half of its own, where they may
+        /// have been purged. Default: until they expire.
         stale_ok: Duration,
     }
 }

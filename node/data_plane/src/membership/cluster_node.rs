@@ -30,6 +30,7 @@ mod departed_peers;
 mod document_pages;
 mod drain_orders;
 mod gossip_run;
+mod isolation;
 mod issuer_keys;
 mod join_options;
 mod known_peers;
@@ -91,10 +92,11 @@ use cache_tier::TierPeers;
 use cluster::{
     BoxFuture, BoxStream, FileStamp, Listener, World,
     gossip::{self, Gossip, Membership},
+    isolation::Isolation,
     join_token::JoinToken,
     keyring::Keyring,
     lock,
-    member::{MemberInfo, MemberLiveness, MemberState},
+    member::{MemberInfo, MemberState},
     offload,
     peer_authenticator::{InsecureAuthenticator, PeerAuthenticator, PeerIdentity},
     peers::{self, LocalPeer, Peers},
@@ -212,7 +214,8 @@ pub struct ClusterNode {
     environment: OnceLock<MemberEnvironment>,
     log_throttle: Mutex<LogThrottle>,
     renewals: AtomicU64,
-    /// The longest time for which any region of the cluster has been unreachable now, in milliseconds.
+    isolation: Mutex<Option<Isolation>>,
+    /// How long `isolation` has lasted, in milliseconds, for requests to read.
     region_silence: AtomicU64,
     /// The metadata of the node's state file when it was last read, to detect changes by others.
     file_stamp: Mutex<Option<FileStamp>>,
@@ -349,6 +352,7 @@ impl ClusterNode {
             environment: OnceLock::new(),
             log_throttle: Mutex::default(),
             renewals: AtomicU64::new(0),
+            isolation: Mutex::default(),
             region_silence: AtomicU64::new(0),
             file_stamp: Mutex::default(),
         })))
@@ -429,32 +433,6 @@ impl ClusterNode {
                 format!("{unverifiable} API keys are refused: their pepper is not in the keyring; restore the pepper, or create new keys");
             self.log("pepper", &line);
         }
-    }
-
-    /// Returns for how long another region, or all other nodes of this region, have been unreachable. API keys that were revoked there
-    /// meanwhile may still be accepted here.
-    pub(crate) fn region_silence(&self) -> Duration {
-        Duration::from_millis(self.region_silence.load(Relaxed))
-    }
-
-    fn update_region_silence(&self) {
-        let view = self.gossip.view();
-        let now = self.world.now();
-        let mut silent: BTreeMap<&Arc<str>, Duration> = BTreeMap::new();
-        for member in view.members.values().filter(|member| member.name != view.me) {
-            let since = match member.liveness {
-                MemberLiveness::Alive => Duration::ZERO,
-                MemberLiveness::Gone { since } => now.saturating_duration_since(since),
-                MemberLiveness::Left => continue,
-            };
-            let least = silent.entry(&member.info.region).or_insert(since);
-            *least = since.min(*least);
-        }
-        // A node that knows of others and has not reached any since its start counts as cut off.
-        let (other_nodes, begun) = self.known_at_start;
-        let alone = if silent.is_empty() && other_nodes > 0 { now.saturating_duration_since(begun) } else { Duration::ZERO };
-        let longest = silent.into_values().max().unwrap_or_default().max(alone);
-        self.region_silence.store(u64::try_from(longest.as_millis()).unwrap_or(u64::MAX), Relaxed);
     }
 
     fn environment(&self) -> Option<&MemberEnvironment> {

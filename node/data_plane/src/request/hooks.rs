@@ -131,7 +131,7 @@ pub trait AdmitHooks {
         None
     }
 
-    /// Returns the longest time for which any region has been out of contact. Keys may have been revoked there.
+    /// Returns for how long the node has been cut off from another region, or from half of its own. Keys may have been revoked there.
     fn region_silence(&self) -> Duration;
 
     /// Reports the result of one authentication provider.

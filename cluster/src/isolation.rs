@@ -1,0 +1,111 @@
+//! Decides whether this node is cut off from members that may revoke keys or purge responses. `stale_ok` counts from then on.
+//!
+//! That is the case while another region is unreachable. Within a single region it is the case on a side that has lost at least as many
+//! members as it has left. One lost neighbour never counts, because a second node is there so that one may fail.
+
+use crate::{
+    limits::MissedNodes,
+    member::{ClusterView, Member},
+};
+use std::{fmt, sync::Arc, time::Instant};
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Isolation {
+    pub since: Instant,
+    pub from: Unreached,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Unreached {
+    Region(Arc<str>),
+    Neighbours {
+        lost: usize,
+        of: usize,
+    },
+    /// The node has known other regions, and has reached no member since its start.
+    All,
+}
+
+impl Isolation {
+    /// Judges a view. `missed` counts the members of the node's previous run that it has not found, and `before` is the last result.
+    pub fn of(view: &ClusterView, missed: MissedNodes, before: Option<&Self>, now: Instant) -> Option<Self> {
+        let lost_region = |region: &Arc<str>| {
+            let since = view.of_region(region).filter_map(Member::gone_since).max()?;
+            (!view.of_region(region).any(Member::is_alive)).then(|| Self { since, from: Unreached::Region(Arc::clone(region)) })
+        };
+        let other_regions = view.regions.keys().filter(|region| **region != view.region);
+        if let Some(longest) = other_regions.filter_map(lost_region).min_by_key(|isolation| isolation.since) {
+            return Some(longest);
+        }
+        // Lost neighbours that still run reach no other region either, and so know that they are the side that is cut off.
+        if view.alive().any(|member| member.info.region != view.region) {
+            return None;
+        }
+        let since = before.map_or(now, |before| before.since);
+        let live = view.live_in_region();
+        if live == 1 && missed.regions > 0 {
+            return Some(Self { since, from: Unreached::All });
+        }
+        let lost = view.losses.reported.max(view.lost_neighbours().count() + missed.in_region);
+        (lost >= live.max(2)).then_some(Self { since, from: Unreached::Neighbours { lost, of: lost + live } })
+    }
+}
+
+impl fmt::Display for Unreached {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Region(region) => write!(f, "region {region}"),
+            Self::Neighbours { lost, of } => write!(f, "{lost} of the {of} members of its region"),
+            Self::All => f.write_str("any member"),
+        }
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "an instant to count from")]
+mod tests {
+    use super::*;
+    use crate::member::MemberLiveness;
+    use std::time::Duration;
+
+    /// The view of `a`. Members from `x` on are in another region, capitals are gone, and `D` is presumed dead.
+    fn view(members: &str, now: Instant) -> ClusterView {
+        let named: Vec<_> = members.split(' ').map(|name| (if *name.to_lowercase() < *"x" { "eu" } else { "us" }, name)).collect();
+        let mut view = ClusterView::of("a", &named);
+        for member in view.members.values_mut().filter(|member| member.name.starts_with(char::is_uppercase)) {
+            member.liveness = MemberLiveness::Gone { since: now };
+        }
+        view.losses.presumed_dead.insert("D".into());
+        view
+    }
+
+    #[test]
+    fn a_side_without_a_majority_is_cut_off_but_never_by_one_neighbour() {
+        let now = Instant::now();
+        for (members, (in_region, regions), expected) in [
+            ("a B", (0, 0), ""),
+            ("a B D", (0, 0), ""),
+            ("a B C x", (0, 0), ""),
+            ("a b c E F", (0, 0), ""),
+            ("a x Y", (0, 0), ""),
+            ("a", (1, 0), ""),
+            ("a B C", (0, 0), "2 of the 3 members of its region"),
+            ("a b E F", (0, 0), "2 of the 4 members of its region"),
+            ("a b", (3, 0), "3 of the 5 members of its region"),
+            ("a b c X", (0, 0), "region us"),
+            ("a", (0, 1), "any member"),
+        ] {
+            let isolation = Isolation::of(&view(members, now), MissedNodes { in_region, regions }, None, now);
+            assert_eq!(isolation.map(|it| it.from.to_string()).unwrap_or_default(), expected, "{members}");
+        }
+    }
+
+    #[test]
+    fn a_further_loss_does_not_restart_the_time() {
+        let start = Instant::now();
+        let later = start + Duration::from_secs(60);
+        let first = Isolation::of(&view("a b E F", start), MissedNodes::default(), None, start);
+        let second = Isolation::of(&view("a B E F", later), MissedNodes::default(), first.as_ref(), later);
+        assert_eq!(second.map(|it| it.since), Some(start));
+    }
+}

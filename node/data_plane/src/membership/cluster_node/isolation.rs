@@ -1,0 +1,44 @@
+//! Publishes for how long this node has been cut off from other members, which requests compare with `stale_ok`.
+
+use super::ClusterNode;
+use crate::telemetry::problems::{FoundProblems, ProblemKind};
+use cluster::{gossip::Membership as _, isolation::Isolation, lock, member::REMEMBERED_FOR};
+use config::{AuthMethod, format_duration};
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+impl ClusterNode {
+    /// Returns for how long this node has been cut off from another region, or from half of its own. API keys that were revoked there
+    /// meanwhile may still be accepted here.
+    pub(crate) fn region_silence(&self) -> Duration {
+        Duration::from_millis(self.region_silence.load(Relaxed))
+    }
+
+    pub(super) fn update_isolation(&self) {
+        let view = self.gossip.view();
+        let missed = self.missed_members();
+        let now = self.world.now();
+        let mut isolation = lock(&self.isolation);
+        // The members of the previous run are listed for a day. A node that has never reached one stays cut off after that.
+        let is_still_alone = self.peers.counts().linked.load(Relaxed) == 0 && now >= self.known_at_start.1 + REMEMBERED_FOR;
+        if !is_still_alone {
+            *isolation = Isolation::of(&view, missed, isolation.as_ref(), now);
+        }
+        let lasts = isolation.as_ref().map_or(Duration::ZERO, |isolation| now.saturating_duration_since(isolation.since));
+        self.region_silence.store(u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX), Relaxed);
+    }
+
+    pub(super) fn report_stale_keys(&self, found: &mut FoundProblems) {
+        let (Some(environment), Some(Isolation { from, .. })) = (self.environment(), lock(&self.isolation).clone()) else { return };
+        for provider in environment.snapshot.load().gateway.providers.iter().filter(|provider| provider.method == AuthMethod::ApiKey) {
+            if let Some(stale_ok) = provider.stale_ok.filter(|stale_ok| self.region_silence() > *stale_ok) {
+                let cause = format!(
+                    "it has not reached {from} for longer than `stale_ok` of [auth.{}], {}; repair the network, or remove dead members with \
+                     `shoal force-leave`",
+                    provider.name,
+                    format_duration(stale_ok)
+                );
+                found.add(ProblemKind::KeysStale, self.node_name(), cause);
+            }
+        }
+    }
+}

@@ -26,6 +26,7 @@ pub mod replica;
 mod stable_hash;
 pub mod store;
 pub mod topology;
+pub mod transfer_pace;
 pub mod visibility;
 mod world;
 

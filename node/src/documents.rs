@@ -89,6 +89,7 @@ pub(crate) struct Documents {
     /// Whether the node was started with `[[admin.operators]]`.
     has_operator_rules: bool,
     jobs: jobs::Jobs,
+    partial_blobs: Mutex<transfer::PartialBlobs>,
     /// The configuration documents that operators are changing through this node, each with its new content.
     changing: Mutex<BTreeMap<Arc<str>, Option<Arc<DocumentContent>>>>,
     change_ended: tokio::sync::Notify,
@@ -109,6 +110,7 @@ impl Documents {
             composer,
             serving,
             jobs: jobs::Jobs::default(),
+            partial_blobs: Mutex::default(),
             changing: Mutex::default(),
             change_ended: tokio::sync::Notify::new(),
             commit_turn: tokio::sync::Mutex::default(),

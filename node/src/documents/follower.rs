@@ -159,7 +159,13 @@ impl Documents {
             }
             self.composer.forget_assembled();
             self.jobs.forget_unclaimed(self.world.now());
+            super::lock(&self.partial_blobs).forget_old(self.world.now());
             self.announce_own_changes().await;
+            // Tidying would drop the blobs that a long transfer has brought so far.
+            if self.is_transferring() {
+                sleep(FETCH_AGAIN_MAX).await;
+                continue;
+            }
             // Each round goes one revision further back in the history.
             for _ in 0..=HISTORY_KEPT {
                 let now = self.world.now();

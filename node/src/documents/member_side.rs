@@ -17,6 +17,7 @@ use cluster::{
     documents::{BlobId, Change, ChangeRecord, CrashGuard},
     hybrid_clock::Hlc,
     planted,
+    transfer_pace::TransferPace,
 };
 use config::{Endpoint, GatewayConfig, ServiceConfig};
 use data_plane::{
@@ -58,8 +59,8 @@ const CONNECTS_AT_ONCE: usize = 64;
 #[serde(rename_all = "snake_case")]
 pub(super) enum Call {
     Status,
-    /// Starts a job at the member, such as loading a proposed configuration. The reply is `{"done": …}`, or `null` while the job is
-    /// running.
+    /// Starts a job at the member, such as loading a proposed configuration. The reply is `{"done": …}`, or `{"transferring": …}`
+    /// while the job is running.
     Start {
         job: u64,
         task: Task,
@@ -149,8 +150,9 @@ pub(super) enum Uptake {
 impl DocumentPages for Documents {
     fn page(self: Arc<Self>, page: String, query: String) -> BoxFuture<'static, Option<Bytes>> {
         Box::pin(async move {
-            match &*page {
-                BLOBS_PAGE => blobs_page(&self.library, &query),
+            let (page, reply_max) = TransferPace::read_path(&page)?;
+            match page {
+                BLOBS_PAGE => blobs_page(&self.library, &query, reply_max),
                 CALL_PAGE => serde_json::to_vec(&self.answer(serde_json::from_str(&query).ok()?).await).ok().map(Bytes::from),
                 _ => None,
             }
@@ -188,7 +190,10 @@ impl Documents {
     }
 
     async fn job_reply(&self, job: u64) -> JobResult {
-        self.jobs.result(job, self.world.now()).await.map_or(Ok(Value::Null), |result| result.map(|done| json!({ "done": done })))
+        match self.jobs.result(job, self.world.now()).await {
+            Some(result) => result.map(|done| json!({ "done": done })),
+            None => Ok(json!({ "transferring": self.is_transferring() })),
+        }
     }
 
     pub(super) fn member_status(&self) -> MemberStatus {

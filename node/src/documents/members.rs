@@ -22,14 +22,19 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node that is called by an unknown member waits for gossip to list that member.
 const GOSSIP_WAIT: Duration = Duration::from_secs(3);
 
-/// How long a member may take to fetch and load a proposed configuration.
+/// How long a member may take to load a proposed configuration, after the last progress of its transfer.
 const JOB_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long progress of a transfer extends that time. It is enough for the largest document on the slowest line that works.
+const TRANSFER_MAX: Duration = Duration::from_secs(2 * 60 * 60);
 
 #[derive(Clone, Debug)]
 pub(super) struct OtherMember {
     pub(super) name: Arc<str>,
     pub(super) region: Arc<str>,
     pub(super) is_alive: bool,
+    /// The newest peer protocol that the member supports.
+    pub(super) protocol: u32,
 }
 
 /// A cluster member that has reported its status, and so can take part in a configuration change.
@@ -105,7 +110,14 @@ impl Documents {
     pub(super) fn other_members(&self) -> Vec<OtherMember> {
         let Some(view) = self.node.cluster_node.as_ref().map(|node| node.operator_view()) else { return Vec::new() };
         let others = view.members.values().filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
-        others.map(|it| OtherMember { name: it.name.clone(), region: it.info.region.clone(), is_alive: it.is_alive() }).collect()
+        others
+            .map(|it| OtherMember {
+                name: it.name.clone(),
+                region: it.info.region.clone(),
+                is_alive: it.is_alive(),
+                protocol: it.info.protocol.1.into(),
+            })
+            .collect()
     }
 
     /// Waits up to `GOSSIP_WAIT` until gossip lists `member`. A node that has just joined may be called by a member that it cannot ask yet.
@@ -141,10 +153,23 @@ impl Documents {
         let job = self.world.random_u64();
         let begun = self.world.now();
         let mut call = Call::Start { job, task, revision, from: self.name.clone() };
-        while self.world.now().saturating_duration_since(begun) < JOB_TIMEOUT {
-            let mut reply: Value = self.call(member, std::mem::replace(&mut call, Call::Continue { job })).await?;
+        let mut progress = None;
+        while self.world.now() < progress.unwrap_or(begun).min(begun + TRANSFER_MAX) + JOB_TIMEOUT {
+            let mut reply: Value = match self.call(member, std::mem::replace(&mut call, Call::Continue { job })).await {
+                // The transfer itself may have delayed the call.
+                Err(CallError::Silent(_)) if self.may_still_answer(member, progress) => {
+                    tokio::time::sleep(super::jobs::CALL_WAIT).await;
+                    continue;
+                }
+                reply => reply?,
+            };
             if let Some(done) = reply.get_mut("done") {
                 return Ok(done.take());
+            }
+            if reply["transferring"] == true {
+                let now = self.world.now();
+                progress = Some(now);
+                self.offload(move |it| it.library.touch(revision, now)).await;
             }
         }
         Err(CallError::Refused(format!("it has not loaded the change in {} s", JOB_TIMEOUT.as_secs())))
@@ -194,7 +219,7 @@ impl Documents {
             (member, status)
         };
         let mut survey = Survey::default();
-        for (OtherMember { name, region, is_alive }, status) in join_all(self.other_members().into_iter().map(ask)).await {
+        for (OtherMember { name, region, is_alive, .. }, status) in join_all(self.other_members().into_iter().map(ask)).await {
             match status {
                 Ok(status) => survey.present.push(Participant { name, region, status }),
                 Err(CallError::OlderRelease) => survey.older.push(name),

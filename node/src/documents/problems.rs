@@ -19,6 +19,11 @@ impl Documents {
         if let Some(error) = self.library.trouble().filter(|error| *error != cluster::store::StoreError::NoStateDir) {
             found.add(ProblemKind::DiskFailing, node, error);
         }
+        for change in self.pending_changes() {
+            let state = if self.is_transferring() { "is still fetching" } else { "cannot fetch" };
+            let cause = format_args!("{node} {state} the change that was made at {}", change.node);
+            found.add(ProblemKind::RecordsDiffer, format_args!("document {}", change.document), cause);
+        }
         for conflict in seen.iter().flat_map(|seen| seen.merged.conflicts()) {
             found.add(ProblemKind::ChangeNotServed, &conflict.change.revision.document, "it was made at the same time as another one");
         }

@@ -1,23 +1,40 @@
 //! Transfers blobs, the content-addressed data of configuration documents, between cluster members.
 //!
 //! A request is `OFFSET:HASH,HASH,…`; the offset is for the first blob. The reply has, for each blob that the member holds, its hash, its
-//! length, the length of the piece that follows, and that piece. Only the last piece may be a part of its blob.
+//! length, the length of the piece that follows, and that piece. Only the last piece may be a part of its blob. The requesting
+//! node chooses the size of replies by the speed of the line, and continues an interrupted blob where it stopped, at any member.
 
-use super::Documents;
+mod partial_blobs;
+
+pub(super) use partial_blobs::PartialBlobs;
+
+use super::{
+    Documents, lock,
+    members::{CallError, OtherMember},
+};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use cluster::documents::{BlobId, Library};
+use cluster::{
+    documents::{BlobId, Library},
+    transfer_pace::TransferPace,
+};
 use config::ColdSort as _;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 pub(super) const BLOBS_PAGE: &str = "blobs";
 
 const ASKED_MAX: usize = 200;
-const REPLY_MAX: usize = 512 << 10;
 
 /// The size limit of a blob fetched from a peer: enough for the files of a configuration document and their names.
 const BLOB_MAX: usize = config::DOCUMENT_MAX + (4 << 20);
 
-const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A member that has sent a part of what was asked for is given up after this time without a further part.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The most members that are asked for one missing blob of configuration data.
 const SOURCES_MAX: usize = 5;
@@ -33,7 +50,7 @@ struct Piece {
 }
 
 /// Builds the reply to a member's request for blobs of configuration data. `None` for a request that is not valid.
-pub(super) fn blobs_page(library: &Library, query: &str) -> Option<Bytes> {
+pub(super) fn blobs_page(library: &Library, query: &str, reply_max: usize) -> Option<Bytes> {
     let (offset, ids) = query.split_once(':')?;
     let mut offset: usize = offset.parse().ok()?;
     let mut reply = BytesMut::new();
@@ -41,12 +58,12 @@ pub(super) fn blobs_page(library: &Library, query: &str) -> Option<Bytes> {
         let (id, from) = (BlobId::parse(id)?, std::mem::take(&mut offset));
         let Some(blob) = library.blob(id) else { continue };
         let rest = blob.get(from..)?;
-        let piece = &rest[..rest.len().min(REPLY_MAX - reply.len())];
+        let piece = &rest[..rest.len().min(reply_max - reply.len())];
         reply.put_slice(&id.0);
         reply.put_u32(blob.len() as u32);
         reply.put_u32(piece.len() as u32);
         reply.put_slice(piece);
-        if reply.len() >= REPLY_MAX {
+        if reply.len() >= reply_max {
             break;
         }
     }
@@ -79,10 +96,10 @@ impl Documents {
 
     /// Fetches blobs of configuration data from other members, from `author` first. Returns how many have arrived.
     pub(super) async fn fetch_blobs(self: &Arc<Self>, ids: &[BlobId], author: &str) -> usize {
-        let mut sources: Vec<Arc<str>> = self.other_members().into_iter().filter(|it| it.is_alive).map(|it| it.name).collect();
+        let mut sources: Vec<OtherMember> = self.other_members().into_iter().filter(|it| it.is_alive).collect();
         let first = usize::try_from(self.world.random_u64() % sources.len().max(1) as u64).unwrap_or_default();
         sources.rotate_left(first);
-        sources.cold_sort_by_key(|name| **name != *author);
+        sources.cold_sort_by_key(|source| *source.name != *author);
         let mut missing = ids.to_vec();
         for source in sources.iter().take(SOURCES_MAX) {
             for some in missing.chunks(ASKED_MAX) {
@@ -97,20 +114,36 @@ impl Documents {
 
     /// Fetches blobs of configuration data from one member into the node's document store. `None` if the member does not answer, or sends
     /// something else.
-    async fn fetch_from(self: &Arc<Self>, member: &str, mut ids: &[BlobId]) -> Option<()> {
-        let mut begun = BytesMut::new();
+    async fn fetch_from(self: &Arc<Self>, member: &OtherMember, mut ids: &[BlobId]) -> Option<()> {
+        let mut pace = TransferPace::default();
+        let mut last_reply = None;
         // Each reply brings a part of the first blob, or ends at least one.
-        while !ids.is_empty() {
-            let query = format!("{}:{}", begun.len(), ids.iter().map(BlobId::to_string).collect::<Vec<_>>().join(","));
-            let mut reply = self.ask(member, BLOBS_PAGE, &query, REPLY_TIMEOUT).await.ok()?;
-            let is_full = reply.len() >= REPLY_MAX;
+        while let Some(first) = ids.first().copied() {
+            if self.library.blob(first).is_some() {
+                ids = &ids[1..];
+                continue;
+            }
+            let offset = lock(&self.partial_blobs).length(first);
+            let query = format!("{offset}:{}", ids.iter().map(BlobId::to_string).collect::<Vec<_>>().join(","));
+            let asked = self.world.now();
+            let mut reply = match self.ask(&member.name, &pace.path(BLOBS_PAGE, member.protocol), &query, REPLY_TIMEOUT).await {
+                Ok(reply) => reply,
+                Err(CallError::Silent(_)) if self.may_still_answer(&member.name, last_reply) => {
+                    pace.failed();
+                    tokio::time::sleep(RETRY_DELAY).await;
+                    continue;
+                }
+                Err(_) => return None,
+            };
+            let now = self.world.now();
+            let is_full = reply.len() >= pace.bytes();
+            last_reply = Some(now);
+            pace.received(reply.len(), now.saturating_duration_since(asked));
             while !reply.is_empty() {
                 let piece = next_piece(&mut reply)?;
-                let at = ids.iter().position(|id| *id == piece.id).filter(|at| *at == 0 || begun.is_empty())?;
-                ids = &ids[at..];
-                begun.put_slice(&piece.bytes);
-                if begun.len() >= piece.length {
-                    let (blob, now) = (std::mem::take(&mut begun).freeze(), self.world.now());
+                ids = &ids[ids.iter().position(|id| *id == piece.id)?..];
+                let whole = lock(&self.partial_blobs).add(&piece, if piece.id == first { offset } else { 0 }, now);
+                if let Some(blob) = whole {
                     self.offload(move |it| it.library.add(blob, now)).await.ok().filter(|added| *added == piece.id)?;
                     ids = &ids[1..];
                 } else if piece.bytes.is_empty() {
@@ -122,5 +155,16 @@ impl Documents {
             }
         }
         Some(())
+    }
+
+    /// Whether a member is worth another request after one has failed: it is alive, and a transfer has recently made progress.
+    pub(super) fn may_still_answer(&self, member: &str, progress: Option<Instant>) -> bool {
+        progress.is_some_and(|at| self.world.now() < at + STALLED_AFTER)
+            && self.other_members().iter().any(|other| other.is_alive && *other.name == *member)
+    }
+
+    /// Whether this node is in the middle of a long transfer that makes progress.
+    pub(super) fn is_transferring(&self) -> bool {
+        lock(&self.partial_blobs).last_progress().is_some_and(|at| self.world.now() < at + STALLED_AFTER)
     }
 }

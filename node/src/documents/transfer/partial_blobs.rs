@@ -1,0 +1,69 @@
+//! The beginnings of blobs whose transfer is under way or was interrupted.
+
+use super::Piece;
+use bytes::{Bytes, BytesMut};
+use cluster::documents::BlobId;
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+/// The most bytes that are kept. Beyond that, the blob that has waited longest for its next piece is dropped.
+const BYTES_MAX: usize = 256 << 20;
+const BLOBS_MAX: usize = 1_024;
+
+/// How long the beginning of a blob is kept after its last piece.
+const KEPT_FOR: Duration = Duration::from_secs(10 * 60);
+
+#[derive(Default)]
+pub(in crate::documents) struct PartialBlobs(BTreeMap<BlobId, (BytesMut, Instant)>);
+
+impl PartialBlobs {
+    /// The offset at which the transfer of a blob continues.
+    pub(super) fn length(&self, id: BlobId) -> usize {
+        self.0.get(&id).map_or(0, |(begun, _)| begun.len())
+    }
+
+    /// Adds a piece that begins at `offset`, and returns the blob if it is complete. Two transfers of one blob may bring the same bytes.
+    pub(super) fn add(&mut self, piece: &Piece, offset: usize, now: Instant) -> Option<Bytes> {
+        let new = piece.bytes.get(self.length(piece.id).checked_sub(offset)?..)?;
+        let mut begun = self.0.remove(&piece.id).map(|(begun, _)| begun).unwrap_or_default();
+        begun.extend_from_slice(new);
+        if begun.len() >= piece.length {
+            return Some(begun.freeze());
+        }
+        while self.0.len() >= BLOBS_MAX || self.0.values().map(|(other, _)| other.len()).sum::<usize>() + begun.len() > BYTES_MAX {
+            let oldest = self.0.iter().min_by_key(|(_, (_, at))| *at).map(|(id, _)| *id)?;
+            self.0.remove(&oldest);
+        }
+        self.0.insert(piece.id, (begun, now));
+        None
+    }
+
+    pub(super) fn last_progress(&self) -> Option<Instant> {
+        self.0.values().map(|(_, at)| *at).max()
+    }
+
+    pub(in crate::documents) fn forget_old(&mut self, now: Instant) {
+        self.0.retain(|_, (_, at)| now < *at + KEPT_FOR);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cluster::World as _;
+
+    #[test]
+    fn pieces_that_overlap_repeat_or_leave_a_gap_give_the_same_blob() {
+        let now = data_plane::world::RealWorld::new().now();
+        let blob = Bytes::from_static(b"0123456789");
+        let id = BlobId::of(&blob);
+        let mut partial = PartialBlobs::default();
+        let piece = |from, to| Piece { id, length: blob.len(), bytes: blob.slice(from..to) };
+        for (from, to, continues_at) in [(0, 4, 4), (0, 2, 4), (6, 10, 4), (2, 7, 7)] {
+            assert_eq!((partial.add(&piece(from, to), from, now), partial.length(id)), (None, continues_at));
+        }
+        assert_eq!((partial.add(&piece(7, 10), 7, now), partial.last_progress()), (Some(blob.clone()), None));
+    }
+}

@@ -135,6 +135,8 @@ pub(crate) struct BatchResult {
     pub(crate) refused: usize,
     /// The reason for the last refusal of a replicated record in a peer's batch; `None` if that record was unreadable.
     pub(crate) why: Option<RecordRefusal>,
+    /// The same, without audit log entries, whose absence changes no response.
+    pub(crate) why_serious: Option<RecordRefusal>,
     /// The last replicated record of a peer's batch, whether or not it was accepted.
     pub(crate) last: Option<RecordId>,
 }
@@ -316,11 +318,13 @@ impl ReplicatedRecords {
         let mut forgotten = Vec::new();
         for record in read_batch(batch) {
             result.last = record.as_ref().map(|record| record.id).or(result.last);
+            let is_audit = record.as_ref().is_some_and(|record| record.kind == RecordKind::AUDIT);
             let merged = match record.map(|record| state.replica.merge(record, wall)) {
                 Some(Ok(merged)) => merged,
                 refused => {
                     result.refused += 1;
                     result.why = refused.and_then(Result::err);
+                    result.why_serious = result.why.filter(|_| !is_audit).or(result.why_serious);
                     continue;
                 }
             };

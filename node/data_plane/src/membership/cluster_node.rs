@@ -111,7 +111,7 @@ use limit_messages::MessageRoutes;
 pub(crate) use limit_messages::RemoteDecisionResult;
 use log_throttle::LogThrottle;
 use member_log::MemberReport;
-use record_sync::ReceivedBatches;
+use record_sync::RecordSync;
 use std::{
     collections::BTreeMap,
     io,
@@ -175,8 +175,7 @@ pub struct ClusterNode {
     limiter: Arc<Limiter>,
     /// The cached next hops by which rate limit messages reach members of other regions.
     message_routes: Mutex<MessageRoutes>,
-    /// Replicated records that peers have sent and that are not merged yet.
-    received_batches: ReceivedBatches,
+    record_sync: RecordSync,
     /// The API key registry, which gets its peppers from the keyring.
     keys: Arc<ApiKeyRegistry>,
     /// The response cache, which gets its secret from the keyring.
@@ -321,7 +320,7 @@ impl ClusterNode {
             )),
             limiter: limiter.clone(),
             message_routes: Mutex::default(),
-            received_batches: ReceivedBatches::default(),
+            record_sync: RecordSync::default(),
             keys: keys.clone(),
             cache: cache.clone(),
             signing_keys: Arc::new(keyring.as_ref().map(SigningKeys::of_cluster).unwrap_or_default()).into(),

@@ -190,7 +190,9 @@ impl Replica {
     }
 
     /// Merges a record from this node or another one.
-    pub fn merge(&mut self, theirs: Record, wall: SystemTime) -> Result<MergeResult, RecordRefusal> {
+    pub fn merge(&mut self, mut theirs: Record, wall: SystemTime) -> Result<MergeResult, RecordRefusal> {
+        // A revocation counts whatever the clock of its node said. The earlier stamp then replaces the wrong one everywhere.
+        let is_restamped = theirs.end.as_mut().filter(|end| end.stamp.is_ahead(wall)).map(|end| end.stamp = Hlc::at(wall)).is_some();
         self.held.open(leaf_of(theirs.id));
         self.check(&theirs, wall)?;
         let ours = self.get(theirs.id);
@@ -218,7 +220,7 @@ impl Replica {
         }
         // Nothing but the end matters of an ended record.
         let same = |other: &Record| if over { other.end == record.end } else { *other == record };
-        let (changed, is_sender_behind) = (!ours.as_ref().is_some_and(same), !same(&theirs));
+        let (changed, is_sender_behind) = (!ours.as_ref().is_some_and(same), is_restamped || !same(&theirs));
         let lost = if over { Vec::new() } else { lost };
         if changed {
             self.put(&record);

@@ -93,6 +93,20 @@ fn the_later_edit_counts_for_each_group() {
 }
 
 #[test]
+fn an_end_from_a_clock_far_ahead_counts_at_once() {
+    let mut a = Node::new("a");
+    let mut b = Node::new("b");
+    a.edit(edit(1, &[(1, "leaked")], false), 0);
+    meet(&mut a, &mut b, 1);
+    a.ahead = 40 * 24 * HOUR;
+    let merged = b.replica.merge(a.edit(edit(1, &[], true), 2), wall(2)).expect("an end is accepted");
+    assert!(merged.is_sender_behind && b.content(1) == "over");
+    a.ahead = 0;
+    meet(&mut a, &mut b, 3);
+    assert_eq!(a.replica.root(), b.replica.root());
+}
+
+#[test]
 fn a_record_from_a_clock_far_ahead_can_be_ended() {
     let mut a = Node::new("a");
     let mut b = Node::new("b");

@@ -251,6 +251,8 @@ struct PeersInner {
     wanted: watch::Sender<WantedLinks>,
     /// The failed connection attempts for each wanted peer or seed address to which there is no link.
     failures: Mutex<BTreeMap<dial::DialGoal, dial::DialFailure>>,
+    /// The node that has last answered at each seed address. A load balancer's address is not that of the node.
+    seed_nodes: Mutex<BTreeMap<SocketAddr, Arc<str>>>,
     connection_limiter: Mutex<ConnectionLimiter>,
     asks: Semaphore,
     enrolments: Semaphore,
@@ -290,6 +292,7 @@ impl Peers {
             changes: watch::Sender::new(0),
             wanted: watch::Sender::new(WantedLinks::default()),
             failures: Mutex::new(BTreeMap::new()),
+            seed_nodes: Mutex::default(),
             connection_limiter: Mutex::new(ConnectionLimiter::new(options.connection_limits)),
             asks: Semaphore::new(options.asks_max),
             enrolments: Semaphore::new(options.enrolments_max),
@@ -392,6 +395,12 @@ impl Peers {
     /// Returns what a linked peer has said about itself.
     pub fn linked_peer(&self, node: &str) -> Option<Arc<PeerInfo>> {
         self.0.table().get(node).map(|link| Arc::clone(&link.peer))
+    }
+
+    /// Returns the node that has been reached at a seed address, which may be this one.
+    pub fn node_at(&self, seed: SocketAddr) -> Option<Arc<str>> {
+        let linked = self.0.table().at(seed, |link| self.0.silent(link)).map(|link| Arc::clone(&link.peer.node));
+        linked.or_else(|| lock(&self.0.seed_nodes).get(&seed).cloned())
     }
 
     /// Returns the wanted peers and the seed addresses that this node has dialed without success.

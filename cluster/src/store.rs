@@ -121,6 +121,7 @@ const SEED: &str = "seed";
 const QUOTAS: &str = "quotas/";
 const PEPPER: &str = "pepper";
 const JOINED: &str = "joined";
+const AWAITS_RECORDS: &str = "awaits-records";
 const RUN: &str = "run";
 
 impl NodeStore {
@@ -288,6 +289,15 @@ impl NodeStore {
 
     pub fn save_join_token_number(&self, token: u64) -> Result<(), StoreError> {
         self.write(JOINED, token.to_be_bytes().to_vec())
+    }
+
+    /// Whether the node has begun to fetch the cluster's records for the first time, and may have stored only a part of them.
+    pub fn awaits_records(&self) -> bool {
+        self.read(AWAITS_RECORDS, |bytes| Some(bytes == [1])).unwrap_or_default()
+    }
+
+    pub fn set_awaits_records(&self, awaits: bool) -> Result<(), StoreError> {
+        self.write(AWAITS_RECORDS, vec![awaits.into()])
     }
 
     /// The last active configuration, as the node has encoded it.

@@ -162,6 +162,8 @@ enum Verb {
     Drain(members::DrainArgs),
     /// Remove members that will not come back.
     ForceLeave(members::ForceLeaveArgs),
+    /// Make a node ready that waits for its cluster in vain.
+    ForceReady(members::ForceReadyArgs),
     /// Create a cluster, and create tokens with which nodes join it.
     #[command(subcommand)]
     Cluster(cluster::Verb),
@@ -340,6 +342,7 @@ impl Verb {
             Self::Join(args) => members::join(&args, context, terminal),
             Self::Leave(args) => members::leave(&args, context, terminal),
             Self::Drain(args) => members::drain(&args, context, terminal),
+            Self::ForceReady(args) => members::force_ready(&args, context, terminal),
             Self::ForceLeave(args) => members::force_leave(&args, context, terminal),
             Self::Cluster(verb) => cluster::perform(verb, context, terminal),
             Self::Kubernetes(verb) => kubernetes::perform(verb, context, terminal),

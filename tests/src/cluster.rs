@@ -434,11 +434,12 @@ async fn end(runtime: Runtime, addresses: Vec<SocketAddr>) {
     }
 }
 
-/// Waits until each node sees all nodes.
+/// Waits until each node sees all nodes, and has the records of the cluster.
 pub async fn all_see_all(nodes: &[&Node]) {
     let expected: Vec<(&str, &str)> = nodes.iter().map(|node| (node.name.as_str(), "alive")).collect();
     for node in nodes {
         node.until_sees(&expected).await;
+        eventually("a new node has the records", async || !node.get("/readyz").await.text().contains("no clients and API keys")).await;
     }
 }
 

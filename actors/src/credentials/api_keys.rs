@@ -86,6 +86,8 @@ pub struct ApiKeyRegistry {
     default_terms: Arc<ApiKeyTerms>,
     /// The signing keys and revocations of the JWTs that the cluster issues to clients in exchange for their secrets.
     pub issued: IssuedTokens,
+    /// Whether the node still waits for the records of its cluster, so that any key or revocation may be missing.
+    pub is_incomplete: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -155,6 +157,7 @@ impl Default for ApiKeyRegistry {
             shortcuts: OnceLock::new(),
             default_terms: Arc::default(),
             issued: IssuedTokens::default(),
+            is_incomplete: AtomicBool::new(false),
         }
     }
 }

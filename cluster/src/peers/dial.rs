@@ -15,6 +15,7 @@ use super::{
 use crate::{
     World,
     backoff::Backoff,
+    lock,
     peer_authenticator::{PeerAuthenticator, PeerIdentity, is_peer_untrusted},
 };
 use futures_util::FutureExt;
@@ -221,6 +222,7 @@ async fn pursue_seed(inner: &Arc<PeersInner>, address: SocketAddr) {
             (wanted.seeks(address), wanted.round)
         };
         if !still {
+            lock(&inner.seed_nodes).remove(&address);
             return;
         }
         changes.borrow_and_update();
@@ -243,8 +245,11 @@ async fn pursue_seed(inner: &Arc<PeersInner>, address: SocketAddr) {
         let ended = dial(inner, address, None).await;
         match &ended {
             LinkOutcome::Linked { .. } | LinkOutcome::Refused(Reason::Duplicate) => linked_in = wanted.borrow().round,
-            LinkOutcome::Refused(Reason::Itself) => itself_in = round,
-            _ => {}
+            LinkOutcome::Refused(Reason::Itself) => {
+                itself_in = round;
+                lock(&inner.seed_nodes).entry(address).or_insert_with(|| Arc::clone(&inner.me().node));
+            }
+            LinkOutcome::Refused(_) | LinkOutcome::Failed(_) => _ = lock(&inner.seed_nodes).remove(&address),
         }
         note(inner, DialGoal::Seed(address), address, &ended);
         advance(&mut backoff, &ended);
@@ -314,6 +319,9 @@ async fn dial_once(inner: &Arc<PeersInner>, address: SocketAddr, expected: Optio
     if let Some(expected) = expected.filter(|expected| **expected != node) {
         let wrong = refusal(Reason::Name, format_args!("expected {expected} at this address and found {node}"));
         return refused(inner, true, Some(node), address, &wrong);
+    }
+    if expected.is_none() && node != inner.me().node {
+        lock(&inner.seed_nodes).insert(address, Arc::clone(&node));
     }
     if inner.table().get(&node).is_some() {
         return LinkOutcome::Refused(Reason::Duplicate);

@@ -99,6 +99,11 @@ impl RecordStore {
         store.write(&changes)
     }
 
+    /// Creates the file if it is missing. An empty file tells a cluster without records from a node that has lost them.
+    pub fn create(&self) -> Result<(), StoreError> {
+        self.store.as_ref().map_or(Ok(()), |store| store.write(&[(RECORD, None)]))
+    }
+
     /// Writes records that must be stored before the call returns. Tries again if a backup is using the file.
     pub fn write_with_retry(&self, records: &[(RecordId, Bytes)]) -> Result<(), StoreError> {
         let write = || self.write(records.iter().map(|(id, written)| (*id, Some(written.clone()))), []);

@@ -49,6 +49,15 @@ impl AuthProvider {
         self.name.as_str().starts_with(OPERATORS_PREFIX)
     }
 
+    /// Whether the provider checks credentials against the records that a cluster replicates: API keys, clients and revocations.
+    pub fn uses_records(&self) -> bool {
+        match &self.method {
+            AuthMethod::ApiKey | AuthMethod::Login(_) => true,
+            AuthMethod::Token(policy) => policy.keys == TokenKeySource::Cluster,
+            AuthMethod::Basic { .. } | AuthMethod::External(_) | AuthMethod::Webhook(_) | AuthMethod::Certificate(_) => false,
+        }
+    }
+
     /// Whether endpoints receive the token of a caller that this provider accepts.
     pub fn forwards_token(&self) -> bool {
         matches!(&self.method, AuthMethod::Token(policy) if policy.forward) || self.login().is_some_and(|login| login.tokens.forward)

@@ -169,3 +169,13 @@ pub struct LeaveReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub within_ms: Option<u64>,
 }
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ForceReadyReport {
+    pub name: String,
+    /// Whether the node was waiting for its cluster, and has stopped waiting.
+    pub overridden: bool,
+    /// Why the node was not ready when it got the command.
+    pub obstacles: Vec<String>,
+}

@@ -89,10 +89,10 @@ pub struct ReplicatedRecords {
 /// Why a node may lack replicated records that other nodes have. It is not ready for requests until it has them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CatchUpReason {
-    /// The node has just joined the cluster or lost its disk, and may lack any replicated record. It would refuse valid API keys, and
+    /// The node has just joined the cluster or lost its disk, and may lack any replicated record. It answers API keys with 503, and
     /// allows no changes to records.
     Joined,
-    /// The node was restarted, and lacks only the replicated records that have changed since, such as revocations. Changes are allowed.
+    /// The node was restarted or has the records of one peer, and lacks only recent changes, such as revocations. Changes are allowed.
     Restarted,
 }
 #[derive(Default)]
@@ -231,10 +231,23 @@ impl ReplicatedRecords {
 
     pub(crate) fn start_catching_up(&self, reason: CatchUpReason) {
         *self.lock_catching_up() = Some((reason, self.world.now()));
+        self.keys.is_incomplete.store(reason == CatchUpReason::Joined, Relaxed);
     }
 
     pub(crate) fn finish_catching_up(&self) {
+        self.keys.is_incomplete.store(false, Relaxed);
         *self.lock_catching_up() = None;
+    }
+
+    /// Whether the node waits for the records of its cluster, and may lack any of them.
+    pub fn is_incomplete(&self) -> bool {
+        self.keys.is_incomplete.load(Relaxed)
+    }
+
+    /// Returns whether the file of the records exists and has all of them. Creates it if there are none. Blocks.
+    pub(crate) fn complete_file(&self) -> bool {
+        let _at_work = self.write_lock();
+        self.unwritten.load(Relaxed) == 0 && (self.root() != 0 || self.store.create().is_ok())
     }
 
     fn lock_catching_up(&self) -> MutexGuard<'_, Option<(CatchUpReason, Instant)>> {
@@ -253,7 +266,7 @@ impl ReplicatedRecords {
 
     /// Edits replicated records, writing them to disk before they take effect. Blocks.
     pub fn write(&self, edits: Vec<RecordEdit>) -> Result<Vec<Record>, RecordWriteError> {
-        if matches!(self.catching_up(), Some((CatchUpReason::Joined, _))) {
+        if self.is_incomplete() {
             return Err(RecordWriteError::NotCaughtUp);
         }
         self.check_disk()?;
@@ -485,9 +498,10 @@ impl fmt::Display for RecordWriteError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Refused(refused) => refused.fmt(f),
-            Self::NotCaughtUp => {
-                f.write_str("this node has just joined and does not have all records yet; ask another node, or try again in a moment")
-            }
+            Self::NotCaughtUp => f.write_str(
+                "this node has just joined and does not have all records yet; ask another node, or try again in a moment; \
+                 `shoal status` says what it waits for",
+            ),
             Self::Disk(error) => write!(f, "{error}; nothing was changed, and requests are served as before"),
         }
     }

@@ -9,7 +9,10 @@ use super::{
 };
 use api::{
     Page,
-    members::{ClusterMember, ForgottenMembers, GoneMembers, JoinReport, JoinRequest, LeaveReport, LeaveRequest, MemberViews, SeenMembers},
+    members::{
+        ClusterMember, ForceReadyReport, ForgottenMembers, GoneMembers, JoinReport, JoinRequest, LeaveReport, LeaveRequest, MemberViews,
+        SeenMembers,
+    },
 };
 use bytes::Bytes;
 use config::SeedAddress;
@@ -149,6 +152,16 @@ impl AdminRequest<'_> {
         }
 
         Ok(Reply::json(&ForgottenMembers { forgotten: cluster.forget(&selected) }).status(StatusCode::ACCEPTED))
+    }
+
+    pub(super) fn force_ready(self) -> AdminResult<ForceReadyReport> {
+        self.query.expect_empty()?;
+        let node = self.node()?;
+        let cluster_node = node.cluster_node.as_ref().ok_or(AdminError::NoCluster)?;
+        let obstacles = node.status.obstacles().map(String::from).collect();
+        let waits = node.records.is_incomplete() || node.status.is_behind() && !node.status.awaits_configuration();
+        let overridden = waits && cluster_node.override_wait();
+        Ok(Reply::json(&ForceReadyReport { name: node.records.origin.to_string(), overridden, obstacles }))
     }
 
     pub(super) fn leave(self) -> AdminResult<LeaveReport> {

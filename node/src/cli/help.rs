@@ -11,7 +11,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Find a fault", &["requests", "traffic", "upstreams", "events", "error", "health", "actors"]),
     ("Manage traffic", &["limits", "cache", "queues", "bans", "certificates", "mirror"]),
     ("Decide who may call", &["keys", "clients", "users", "auth", "usage", "versions"]),
-    ("Run a cluster", &["cluster", "members", "join", "drain", "leave", "force-leave", "keyring", "kubernetes"]),
+    ("Run a cluster", &["cluster", "members", "join", "drain", "leave", "force-leave", "force-ready", "keyring", "kubernetes"]),
     ("Administer a node", &["admin", "login", "backup", "restore"]),
     ("Rehearse failures", &["sim", "drill"]),
     ("Other", &["completions", "man", "version"]),

@@ -1,4 +1,4 @@
-//! Commands for the members of a cluster: `shoal members`, `join`, `leave`, `drain` and `force-leave`.
+//! Commands for the members of a cluster: `shoal members`, `join`, `leave`, `drain`, `force-leave` and `force-ready`.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
@@ -12,7 +12,9 @@ use ::config::SeedAddress;
 use api::queues::NodeQueues;
 use api::{
     configuration::{ConfigDescription, NodeDescription},
-    members::{ClusterMember, ForgottenMembers, GoneMembers, JoinReport, JoinRequest, LeaveReport, LeaveRequest, MemberViews},
+    members::{
+        ClusterMember, ForceReadyReport, ForgottenMembers, GoneMembers, JoinReport, JoinRequest, LeaveReport, LeaveRequest, MemberViews,
+    },
 };
 use http::Method;
 use serde_json::{Value, json};
@@ -50,6 +52,14 @@ pub(super) struct JoinArgs {
     /// The peer address of a node of the cluster: `host:port`, or as in `[cluster] join`.
     #[arg(value_name = "ADDR", value_parser = seed)]
     seed: SeedAddress,
+    #[command(flatten)]
+    admin: AdminClient,
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct ForceReadyArgs {
     #[command(flatten)]
     admin: AdminClient,
     #[arg(short, long, value_enum, default_value_t)]
@@ -212,6 +222,18 @@ pub(super) fn join(args: &JoinArgs, context: &CliContext, terminal: &mut Termina
     let line = format!("connecting to {}; `shoal members` shows the members it finds", args.seed);
     print_result(args.output, &answer.json, &line, terminal)?;
     Ok(Exit::Ok)
+}
+
+pub(super) fn force_ready(args: &ForceReadyArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let answer = args.admin.submit::<ForceReadyReport>(Method::POST, "/v1/force-ready", &serde_json::json!({}), context)?;
+    let name = &answer.name;
+    let (line, exit) = match (answer.overridden, answer.obstacles.is_empty()) {
+        (true, _) => (format!("{name} no longer waits for its cluster, and serves with the API keys that it has"), Exit::Ok),
+        (false, true) => (format!("{name} is ready already"), Exit::Ok),
+        (false, false) => (format!("{name} cannot be made ready: {}; `shoal status` says why", answer.obstacles.join(", ")), Exit::Failed),
+    };
+    print_result(args.output, &answer.json, &line, terminal)?;
+    Ok(exit)
 }
 
 pub(super) fn leave(args: &LeaveArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {

@@ -24,10 +24,7 @@ use cluster::{
     store::StoreError,
 };
 use config::{ColdCollect as _, ColdSort as _};
-use data_plane::{
-    records::{CatchUpReason, RecordWriteError},
-    telemetry::metrics::CONFIG_CHANGES,
-};
+use data_plane::{records::RecordWriteError, telemetry::metrics::CONFIG_CHANGES};
 use futures_util::future::join_all;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -36,6 +33,9 @@ use tokio::time::timeout;
 const UPTAKE_WAIT: Duration = Duration::from_secs(5);
 
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a change waits for a new node to get the records. The first change of a cluster cannot wait for `/readyz`, which needs it.
+const RECORDS_WAIT: Duration = Duration::from_secs(15);
 
 /// A guard that marks the configuration documents of a change request as being changed through this node.
 struct Claim(Arc<Documents>, Arc<ChangeRequest>);
@@ -108,8 +108,12 @@ impl Documents {
         request: &Arc<ChangeRequest>,
         stored: impl FnOnce(&Change) + Send + 'static,
     ) -> Result<ChangeReport, ChangeError> {
-        if matches!(self.node.records.catching_up(), Some((CatchUpReason::Joined, _))) {
-            return Err(ChangeError::NotWritten(RecordWriteError::NotCaughtUp.to_string()));
+        let deadline = self.world.now() + RECORDS_WAIT;
+        while self.node.records.is_incomplete() {
+            if self.world.now() >= deadline {
+                return Err(ChangeError::NotWritten(RecordWriteError::NotCaughtUp.to_string()));
+            }
+            tokio::time::sleep(RECORDS_WAIT / 100).await;
         }
         if request.is_served_already {
             return Ok(self.report_of_same(request, &self.draft_offloaded(request).await?).await);

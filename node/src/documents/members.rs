@@ -210,6 +210,13 @@ impl Documents {
         impact
     }
 
+    /// Whether the members that serve lack as many changes as this node. The only node that had their contents may be lost.
+    pub(crate) async fn is_as_current_as_others(self: &Arc<Self>) -> bool {
+        let survey = self.survey().await;
+        let fewest = survey.present.iter().filter(|member| member.status.is_ready).map(|member| member.status.fetching).min();
+        fewest.is_some_and(|fewest| fewest >= self.pending_changes().len())
+    }
+
     /// Asks all members for the state of their configuration. Those that answer are sorted so that the first is the best one to try a
     /// change on.
     pub(super) async fn survey(self: &Arc<Self>) -> Survey {

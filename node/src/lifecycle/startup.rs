@@ -136,6 +136,9 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     let cluster_node = ClusterNode::open(&world, &gateway, &join, node_store.as_ref(), &limiter, &keys, &cache).await;
     let cluster_node = cluster_node.map_err(|error| StartError::Cluster(Box::new(error)))?;
     let records = Arc::new(open_records(&world, &gateway, node_store.clone(), cluster_node.is_none(), keys).await);
+    if let Some(cluster_node) = &cluster_node {
+        cluster_node.begin_catching_up(&records, &gateway).await;
+    }
     let telemetry = Arc::new(Telemetry::new(metrics, events, gateway.node.workers.unwrap_or(cluster::per_worker::WORKER_SLOTS), &*world));
     let node = assemble(
         OpenedParts {

@@ -133,6 +133,9 @@ async fn regions_that_have_never_met_accept_each_others_tokens_once_they_do() {
     let link = RegionLink::new();
     link.cut();
     let [a, b, c] = two_regions(&cluster, &link).await;
+    assert_eq!(send(&c, "/auth", "any", "grant_type=client_credentials").await.status, 503, "it waits for the other region");
+    c.post("/v1/force-ready", json!({})).await;
+    c.until_ready().await;
     let of_eu = token(&a, &secret(&a).await).await;
     let of_us = token(&c, &secret(&c).await).await;
     answer(&[&a], &of_us, 401).await;

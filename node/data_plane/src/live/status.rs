@@ -53,6 +53,10 @@ impl NodeStatus {
         self.is_behind.store(is_behind, SeqCst);
     }
 
+    pub fn is_behind(&self) -> bool {
+        self.is_behind.load(SeqCst)
+    }
+
     pub fn is_started(&self) -> bool {
         self.is_started.load(SeqCst)
     }
@@ -65,11 +69,12 @@ impl NodeStatus {
     /// Returns the reasons why the node is not ready, as one short phrase each.
     pub fn obstacles(&self) -> impl Iterator<Item = &'static str> {
         let awaits_configuration = self.awaits_configuration();
-        let is_behind = self.is_behind.load(SeqCst) && !awaits_configuration;
+        let is_behind = self.is_behind() && !awaits_configuration;
         let all = [
             (!self.is_started(), "starting"),
             (self.drain.is_announced(), "draining"),
             (self.records.catching_up().is_some() || is_behind, "catching up with other nodes"),
+            (self.records.is_incomplete(), "no clients and API keys from the cluster yet"),
             (awaits_configuration, "no configuration from the cluster yet"),
             (self.awaits_objects.load(SeqCst), "no objects from Kubernetes yet"),
             (self.limiter.is_awaiting_peer_quotas(), "waiting for the usage of quotas from other nodes"),

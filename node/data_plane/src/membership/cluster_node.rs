@@ -24,6 +24,7 @@ mod background_tasks;
 mod ban_messages;
 mod cache_owner;
 mod cache_tier;
+mod catch_up;
 mod certificate;
 mod charged_work;
 mod departed_peers;
@@ -48,6 +49,7 @@ mod problems;
 mod purge_messages;
 mod queue_orders;
 mod quota_fetch;
+mod record_search;
 mod record_sync;
 mod repeated_ask;
 mod seeds;
@@ -72,7 +74,7 @@ use crate::{
     outbound::Outbound,
     protocol::tls::ReadFile,
     queues::SigningKeys,
-    records::{CatchUpReason, ReplicatedRecords},
+    records::ReplicatedRecords,
     telemetry::{
         events::{Event, EventKind, EventLog},
         log,
@@ -150,15 +152,6 @@ pub struct MemberEnvironment {
     pub document_pages: Weak<dyn DocumentPages>,
 }
 
-impl MemberEnvironment {
-    /// Whether the node would answer requests wrongly without its peers' replicated records, such as API keys, ACME certificates and
-    /// configuration documents.
-    fn needs_records(&self) -> bool {
-        let gateway = &self.snapshot.load().gateway;
-        !gateway.providers.is_empty() || gateway.acme.is_some() || gateway.config.source == config::ConfigOrigin::Cluster
-    }
-}
-
 pub struct ClusterNode {
     world: Arc<dyn World>,
     cluster_config: config::ClusterConfig,
@@ -176,6 +169,7 @@ pub struct ClusterNode {
     /// The cached next hops by which rate limit messages reach members of other regions.
     message_routes: Mutex<MessageRoutes>,
     record_sync: RecordSync,
+    first_sync: catch_up::FirstSync,
     /// The API key registry, which gets its peppers from the keyring.
     keys: Arc<ApiKeyRegistry>,
     /// The response cache, which gets its secret from the keyring.
@@ -203,6 +197,8 @@ pub struct ClusterNode {
     bound: SocketAddr,
     /// Addresses that operators have given with `shoal join`.
     operator_seeds: Mutex<Vec<SeedAddress>>,
+    /// What the seeds of the configuration have named at the last search; `None` before the first.
+    resolved_seeds: Mutex<Option<seeds::ResolvedSeeds>>,
     /// A token for joining the cluster that was not needed, because the node already had a certificate.
     spare_token: Mutex<Option<JoinToken>>,
     /// Notified when a link fails because the two nodes have different secrets.
@@ -321,6 +317,7 @@ impl ClusterNode {
             limiter: limiter.clone(),
             message_routes: Mutex::default(),
             record_sync: RecordSync::default(),
+            first_sync: catch_up::FirstSync::default(),
             keys: keys.clone(),
             cache: cache.clone(),
             signing_keys: Arc::new(keyring.as_ref().map(SigningKeys::of_cluster).unwrap_or_default()).into(),
@@ -345,6 +342,7 @@ impl ClusterNode {
             listener: Mutex::new(Some(listener)),
             bound,
             operator_seeds: Mutex::default(),
+            resolved_seeds: Mutex::default(),
             spare_token: Mutex::new(spare_token),
             keyring_mismatch: Notify::new(),
             seek_now: Notify::new(),
@@ -359,13 +357,7 @@ impl ClusterNode {
 
     /// Starts the background tasks, as children of `branch`.
     pub fn start(self: &Arc<Self>, environment: MemberEnvironment, branch: &Arc<SupervisorHandle>) -> Result<(), AddChildError> {
-        let environment = self.environment.get_or_init(|| environment);
-        let (other_nodes, _) = self.known_at_start;
-        if matches!(*self.certificate_source(), CertificateSource::Token(_)) || other_nodes > 0 && environment.records.is_blank() {
-            environment.records.start_catching_up(CatchUpReason::Joined);
-        } else if other_nodes > 0 && environment.needs_records() {
-            environment.records.start_catching_up(CatchUpReason::Restarted);
-        }
+        self.environment.get_or_init(|| environment);
         // A missing `state_dir` is reported by the check of the configuration.
         if let Some(trouble) = self.store.trouble().filter(|trouble| *trouble != StoreError::NoStateDir) {
             self.log("memory", &trouble.to_string());

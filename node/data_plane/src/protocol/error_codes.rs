@@ -346,7 +346,8 @@ pub const REQUEST_ERRORS: &[(&str, &str)] = &[
     ),
     (
         "E5035",
-        "The credentials cannot be checked at the moment. For an API key: this node has had no contact with some region for longer than \
+        "The credentials cannot be checked at the moment. A new node may still wait for the cluster's clients and API keys, which \
+         `shoal status` says. For an API key: this node has been cut off from another region, or from half of its own, for longer than \
          `stale_ok` of `[auth.NAME]`, so the key may have been revoked there; `shoal members` shows the missing members, and `stale_ok = \
          \"forever\"` accepts keys in this case. For a token: the issuer's keys have never been fetched, or not within the last day; \
          `shoal auth status` shows why. For a password: too many are being checked.",

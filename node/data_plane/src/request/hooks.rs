@@ -134,6 +134,11 @@ pub trait AdmitHooks {
     /// Returns for how long the node has been cut off from another region, or from half of its own. Keys may have been revoked there.
     fn region_silence(&self) -> Duration;
 
+    /// Whether the node still waits for the records of its cluster, such as API keys and revocations.
+    fn lacks_records(&self) -> bool {
+        false
+    }
+
     /// Reports the result of one authentication provider.
     fn provider_tried(&mut self, _provider: &LiveProvider, _result: &'static str, _why: Option<&CredentialRefusal>) {}
 

@@ -359,6 +359,9 @@ fn try_provider(provider: &LiveProvider, inquiry: &Inquiry<'_>, hooks: &mut impl
     if let Some(answer) = hooks.recorded_answer(provider) {
         return recorded::replay(answer, provider, route, hooks);
     }
+    if hooks.lacks_records() && request.needs_records(provider, hooks.wall_time()) {
+        return Attempt::Decided(Err(IdentityRefusal::Stale));
+    }
     Attempt::Decided(match &provider.method {
         LiveAuthMethod::ApiKey => identify_by_key(provider, request, hooks),
         LiveAuthMethod::Certificate(policy) => identify_by_certificate(policy, hooks),

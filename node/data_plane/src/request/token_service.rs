@@ -169,6 +169,9 @@ async fn respond_to_form(
             "this address is reached without TLS, so others could read the secret: use https, and replace the secret if you have sent one";
         return Err(OAuthError::invalid_request(text));
     }
+    if service.records.is_incomplete() {
+        return Err(OAuthError::unavailable("this node does not have the clients of its cluster yet"));
+    }
     if request.has_query {
         return Err(OAuthError::invalid_request("send parameters in the body: proxies log query strings"));
     }

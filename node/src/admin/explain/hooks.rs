@@ -170,6 +170,10 @@ impl AdmitHooks for ExplainHooks<'_> {
         Some(found)
     }
 
+    fn lacks_records(&self) -> bool {
+        self.context.keys.is_incomplete.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     fn region_silence(&self) -> Duration {
         self.context.region_silence
     }

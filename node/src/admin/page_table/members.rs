@@ -50,6 +50,13 @@ pub(super) fn pages() -> Vec<AdminPage> {
             ..NODE
         },
         AdminPage {
+            path: "/v1/force-ready",
+            operations: operations([post("forceReady", "Makes the node stop waiting for its cluster.", |request, _| {
+                request.force_ready()
+            })]),
+            ..NODE
+        },
+        AdminPage {
             path: "/v1/leave",
             operations: operations([post("leave", "Makes the node leave and end.", |request, _| request.leave())
                 .body::<LeaveRequest>()

@@ -1,8 +1,8 @@
 //! Handles what peers send: frames, questions about members, and certificate requests. Also sends gossip over the links.
 
 use super::{
-    ClusterNode, document_pages, drain_orders, issuer_keys, purge_messages, queue_orders, quota_fetch, record_sync, session_refreshes,
-    usage_peers,
+    ClusterNode, document_pages, drain_orders, issuer_keys, purge_messages, queue_orders, quota_fetch, record_search, record_sync,
+    session_refreshes, usage_peers,
 };
 use crate::{
     membership::{
@@ -214,6 +214,9 @@ impl ClusterNode {
         if let Some(page) = ask.path.strip_prefix(document_pages::PAGE_PREFIX) {
             let Some(pages) = environment.document_pages.upgrade() else { return unreachable("the node ends") };
             return reply_with(pages.page(page.into(), ask.query).await);
+        }
+        if ask.path == record_search::PAGE_PATH {
+            return reply_with(record_search::page(self));
         }
         if ask.path == issuer_keys::PAGE_PATH {
             return reply_with(issuer_keys::page(&environment.snapshot, &*self.world, &ask.query).await);

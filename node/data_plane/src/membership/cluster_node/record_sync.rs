@@ -12,9 +12,9 @@ mod pages;
 
 pub(super) use pages::page;
 
-use super::{CertificateSource, ClusterNode};
+use super::ClusterNode;
 use crate::{
-    records::{BatchResult, CatchUpReason, ReplicatedRecords},
+    records::{BatchResult, ReplicatedRecords},
     telemetry::problems::{FoundProblems, ProblemKind},
 };
 use bytes::Bytes;
@@ -44,12 +44,6 @@ pub(super) const PAGE_PREFIX: &str = "/records/";
 
 /// The limit on record batches that wait to be merged. Records of a batch that is dropped are fetched later.
 const RECEIVED_MAX: usize = 256;
-
-/// How long a node that has newly joined may take to fetch the cluster's replicated records. After that it starts with those that it has.
-const JOINED_MAX: Duration = Duration::from_secs(30);
-
-/// How long a restarted node may take to fetch the cluster's replicated records. It lacks only recent changes.
-const RESTARTED_MAX: Duration = Duration::from_secs(5);
 
 /// How often the root hash of this node's replicated records is sent to one peer, even if it has not changed.
 const ROOT_INTERVAL: Duration = Duration::from_secs(5);
@@ -190,23 +184,6 @@ impl ClusterNode {
         }
     }
 
-    async fn catch_up(&self, environment: &super::MemberEnvironment) {
-        loop {
-            if let Some((reason, elapsed)) = environment.records.catching_up() {
-                // A node that has not joined has no keys yet, and no peer to get them from.
-                let has_joined = !matches!(*self.certificate_source(), CertificateSource::Token(_));
-                let gives_up = match reason {
-                    CatchUpReason::Joined => elapsed >= JOINED_MAX && (has_joined || !environment.needs_records()),
-                    CatchUpReason::Restarted => elapsed >= RESTARTED_MAX,
-                };
-                if self.has_records_of_all_peers() || gives_up {
-                    environment.records.finish_catching_up();
-                }
-            }
-            tokio::time::sleep(UNDER_WAY).await;
-        }
-    }
-
     pub(super) fn has_records_of_all_peers(&self) -> bool {
         self.record_sync.differing().is_settled(self.world.now())
     }
@@ -242,7 +219,7 @@ impl ClusterNode {
         }
         self.send_records_to(&result.missing_at_sender, |peer| peer.node == *from);
         // What a new node fetches is not new to the others.
-        if !result.changed.is_empty() && !matches!(records.catching_up(), Some((CatchUpReason::Joined, _))) {
+        if !result.changed.is_empty() && !records.is_incomplete() {
             self.forward_records(&result.changed, from, region);
         }
         result

@@ -3,7 +3,7 @@
 use super::{ClusterNode, background_tasks::PUBLISH_INTERVAL};
 use cluster::{gossip::Membership, lock, resolve};
 use config::{ColdCollect as _, SeedAddress};
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
 
 /// The interval of the search for unknown cluster nodes while this node is connected to no peer.
 const SEEK_INTERVAL: Duration = Duration::from_secs(1);
@@ -13,6 +13,16 @@ const SEEK_INTERVAL_LINKED: Duration = Duration::from_secs(15);
 
 /// The most seed addresses that one search for unknown cluster nodes tries.
 const SEEDS_MAX: usize = 256;
+
+/// What the seeds in `[cluster] join` name.
+#[derive(Clone, Default)]
+pub(super) struct ResolvedSeeds {
+    pub(super) addresses: Vec<SocketAddr>,
+    /// The seeds that may name a node, but cannot be resolved, each with the reason.
+    pub(super) failures: Vec<String>,
+    /// Whether a DNS name for a list of nodes has no records.
+    pub(super) has_empty_name: bool,
+}
 
 impl ClusterNode {
     /// Looks for nodes that are not known yet, and connects to them.
@@ -24,7 +34,7 @@ impl ClusterNode {
             let unknown: Vec<SocketAddr> = seeds.into_iter().filter(|seed| !known.contains(seed)).take(SEEDS_MAX).collect();
             self.peers.dial_seeds(unknown);
             let mut changes = self.peers.changes();
-            let wait = if self.peers.links().is_empty() { SEEK_INTERVAL } else { SEEK_INTERVAL_LINKED };
+            let wait = if self.peers.links().is_empty() || self.first_sync.is_pending() { SEEK_INTERVAL } else { SEEK_INTERVAL_LINKED };
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
                 // The interval depends on whether there is a link.
@@ -37,14 +47,11 @@ impl ClusterNode {
 
     /// Returns addresses where nodes of the cluster may be: from operators, the configuration, DNS, and peers that were known before.
     pub(super) async fn seed_addresses(&self) -> Vec<SocketAddr> {
-        let mut found = Vec::new();
-        let published = lock(&self.operator_seeds).clone();
-        for seed in published.iter().chain(&self.cluster_config.join) {
-            match self.addresses_of(seed).await {
-                Ok(addresses) => found.extend(addresses),
-                Err(why) => self.log(&format!("seed {seed}"), &format!("no node is found at {seed}: {why}")),
-            }
-        }
+        let of_operators = lock(&self.operator_seeds).clone();
+        let mut found = self.resolve_seeds(&of_operators).await.addresses;
+        let configured = self.resolve_seeds(&self.cluster_config.join).await;
+        found.extend(&configured.addresses);
+        *lock(&self.resolved_seeds) = Some(configured);
         let is_alone = self.peers.links().is_empty();
         let departed = lock(&self.departed).clone();
         let stored = self.store.peers().into_iter().filter(|peer| is_alone || !departed.contains(&peer.name));
@@ -55,12 +62,31 @@ impl ClusterNode {
         found
     }
 
-    async fn addresses_of(&self, seed: &SeedAddress) -> Result<Vec<SocketAddr>, String> {
+    async fn resolve_seeds(&self, seeds: &[SeedAddress]) -> ResolvedSeeds {
+        let mut resolved = ResolvedSeeds::default();
+        for seed in seeds {
+            match self.addresses_of(seed).await {
+                Ok(addresses) => resolved.addresses.extend(addresses),
+                Err(why) => {
+                    self.log(&format!("seed {seed}"), &format!("no node is found at {seed}: {why}"));
+                    // The name of a single host may be missing only while that host is down.
+                    if why.kind() == io::ErrorKind::NotFound && !matches!(seed, SeedAddress::Host { .. }) {
+                        resolved.has_empty_name = true;
+                    } else {
+                        resolved.failures.push(format!("{seed} ({why})"));
+                    }
+                }
+            }
+        }
+        resolved
+    }
+
+    async fn addresses_of(&self, seed: &SeedAddress) -> io::Result<Vec<SocketAddr>> {
         let servers = &self.node_config.dns[..];
         match seed {
-            SeedAddress::Host { host, port } => resolve(&*self.world, servers, host, *port).await.map_err(|error| error.to_string()),
-            SeedAddress::Dns { name, port } => resolve(&*self.world, servers, name, *port).await.map_err(|error| error.to_string()),
-            SeedAddress::Srv { name } => cluster::resolve_srv(&*self.world, servers, name).await.map_err(|error| error.to_string()),
+            SeedAddress::Host { host, port } => resolve(&*self.world, servers, host, *port).await,
+            SeedAddress::Dns { name, port } => resolve(&*self.world, servers, name, *port).await,
+            SeedAddress::Srv { name } => cluster::resolve_srv(&*self.world, servers, name).await,
         }
     }
 }

@@ -151,6 +151,10 @@ impl AdmitHooks for RequestContext {
         Some(found)
     }
 
+    fn lacks_records(&self) -> bool {
+        self.environment().keys.is_incomplete.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     fn region_silence(&self) -> Duration {
         self.environment().region_silence()
     }

@@ -21,6 +21,7 @@ use crate::{
 use actors::credentials::{
     api_keys::{self, ApiKey, ApiKeyRegistry, strip_bearer},
     identity::AccessDenial,
+    session::SessionFault,
     token_verifier::TokenRefusal,
 };
 use config::{AuthMethod, AuthProvider, AuthRule, CorsOrigin, CorsPolicy, LimitMode, Route};
@@ -80,6 +81,19 @@ impl<'a> ShownRequest<'a> {
     ) -> Result<ShownSession, IdentityRefusal> {
         let shown = login::from_cookie((provider, login), route, self.checked, wall).map_err(|why| session_refusal(provider, why))?;
         if self.cookies_count() { Ok(shown) } else { Err(IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin)) }
+    }
+
+    /// Whether the request has a credential that the provider checks against the cluster's records.
+    #[cold]
+    pub(super) fn needs_records(&self, provider: &LiveProvider, wall: SystemTime) -> bool {
+        match &provider.method {
+            _ if !provider.provider.uses_records() => false,
+            LiveAuthMethod::ApiKey => self.api_key(provider).is_ok(),
+            LiveAuthMethod::Login(login) => {
+                !matches!(login::from_cookie((provider, login), None, self.checked, wall), Err(SessionFault::Missing))
+            }
+            _ => self.token(provider).is_ok(),
+        }
     }
 
     /// The name and password in `Authorization` with the scheme `Basic`.

@@ -35,6 +35,9 @@ pub(in crate::request) fn answers_of_all_providers(
 
 fn ask(provider: &LiveProvider, request: &ShownRequest<'_>, context: &RequestContext) -> Result<ProviderAnswer, IdentityRefusal> {
     let wall = context.wall_time();
+    if context.lacks_records() && request.needs_records(provider, wall) {
+        return Ok(ProviderAnswer::Unknown);
+    }
     Ok(match &provider.method {
         LiveAuthMethod::ApiKey => match context.connection.environment.keys.peek(&request.api_key(provider)?, wall) {
             Err(refused) => ProviderAnswer::KeyRefused(refused.reason),

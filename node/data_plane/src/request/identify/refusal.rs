@@ -23,7 +23,7 @@ pub(super) enum IdentityRefusal {
     Forbidden(AccessDenial),
     /// There were too many wrong passwords. The caller has to wait this long before another password is checked.
     Throttled(Duration),
-    /// The credential cannot be checked at the moment: this node has had no contact with a region for too long to know which keys are revoked,
+    /// The credential cannot be checked at the moment: this node is new, or has been cut off for too long to know which keys are revoked,
     /// or the issuer's keys have not arrived.
     Stale,
     /// An external authorisation service has refused the caller with this response.

@@ -37,6 +37,7 @@ macro_rules! kinds {
 }
 
 kinds! {
+    WaitingForRecords "waiting_for_records" Problem 0 "new nodes that wait for the cluster's clients and API keys" "actors inspect cluster/links";
     NodeNotReady "node_not_ready" Problem 0 "nodes that are not ready" "events";
     MemberGone "member_gone" Problem 0 "nodes that are down or cut off" "members --views";
     MemberSilent "member_silent" Problem 0 "nodes that did not report their status in time" "members";

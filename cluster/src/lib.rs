@@ -7,6 +7,7 @@ pub mod backoff;
 pub mod bans;
 pub mod dns;
 pub mod documents;
+pub mod exclusion;
 pub mod first_sync;
 pub mod gossip;
 pub mod health;

@@ -43,7 +43,7 @@ pub use hello::{LinkRefusal, NAME_MAX, PeerInfo, is_name, refusal};
 pub use link_clock::{LinkLiveness, SilenceTimeouts};
 pub use link_end::LinkEndReason;
 pub use proto::{
-    AskReply, AskRequest, EnrolReply, EnrolRequest, PROTOCOL_TWO_WAY, Reason, Refusal, Signer,
+    AskReply, AskRequest, EnrolReply, EnrolRequest, PROTOCOL_TWO_WAY, Reason, Refusal, Side, Signer,
     frame::{BATCH_MAX, Frame, FrameKind, Ring},
 };
 pub use receive_limiter::ReceiveRates;
@@ -125,6 +125,11 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Called when a link was refused, and an operator has to change something before it can be set up. The dialing side tries again about
     /// every ten seconds.
     fn on_link_refused(&self, refused: &LinkRefusal);
+
+    /// Describes the members that this node is in contact with, for the handshake of a link.
+    fn side(&self) -> Option<Side> {
+        None
+    }
 
     fn ask(&self, from: &PeerIdentity, ask: AskRequest) -> BoxFuture<'_, AskReply>;
 
@@ -449,6 +454,10 @@ impl PeersInner {
     fn give(&self, link: &Link, frame: Frame) -> bool {
         let is_withheld = matches!(frame, Frame::Gossip { .. }) && self.silent(link);
         !is_withheld && link.send(frame, &self.counts)
+    }
+
+    fn greeting(&self, them: &str, dial: u64) -> proto::Hello {
+        proto::Hello { side: self.handler.side(), ..hello::greeting(&self.me(), them, dial) }
     }
 
     /// Has the handler answer a peer's request, within the limits on their number and time.

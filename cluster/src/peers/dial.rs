@@ -5,7 +5,7 @@ use super::{
     closable_stream::{ClosableStream, SingleConnector, StreamHandle},
     exchange::ExchangeConnection,
     frame_receiver::FrameReceiver,
-    hello::{self, LinkRefusal, refusal},
+    hello::{LinkRefusal, refusal},
     link::CloseReason,
     link_asks,
     link_end::{LinkOutcome, cause},
@@ -328,7 +328,7 @@ async fn dial_once(inner: &Arc<PeersInner>, address: SocketAddr, expected: Optio
     }
     let dial = inner.dial_number();
     let state = LinkState::new(inner.world.now());
-    state.put(Frame::Hello(hello::greeting(&inner.me(), &node, dial)), &inner.counts);
+    state.put(Frame::Hello(inner.greeting(&node, dial)), &inner.counts);
     let response = timeout(inner.options.handshake, open.client.link(OutgoingFrames::new(inner, &state))).await;
     let incoming = match response {
         Ok(Ok(response)) => response.into_inner(),

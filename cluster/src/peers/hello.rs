@@ -4,7 +4,7 @@
 
 use super::LocalPeer;
 use crate::{keyring::KeyringFingerprint, peer_authenticator::PeerIdentity};
-use proto::{Hello, PROTOCOLS, Reason, Refusal};
+use proto::{Hello, PROTOCOLS, Reason, Refusal, Side};
 use std::{fmt, net::SocketAddr, sync::Arc};
 
 #[cfg(test)]
@@ -37,6 +37,8 @@ pub struct LinkRefusal {
     pub address: SocketAddr,
     pub reason: Reason,
     pub message: String,
+    /// What the peer has said about the members that it is in contact with.
+    pub side: Option<Side>,
 }
 
 /// The maximum number of addresses of other members that a hello (handshake frame) gives the peer to dial.
@@ -57,6 +59,7 @@ pub(super) fn greeting(me: &LocalPeer, them: &str, dial: u64) -> Hello {
         secrets: me.keyring_fingerprint.proof(&me.node, them),
         dial,
         introduced: String::new(),
+        side: None,
     }
 }
 
@@ -172,12 +175,12 @@ pub(super) fn check_hello(me: &LocalPeer, identity: &PeerIdentity, hello: &Hello
 }
 
 pub fn refusal(reason: Reason, message: impl fmt::Display) -> Refusal {
-    Refusal { reason: reason.into(), message: printable(&message.to_string()).to_string() }
+    Refusal { reason: reason.into(), message: printable(&message.to_string()).to_string(), side: None }
 }
 
 impl LinkRefusal {
     pub fn new(by_us: bool, node: Option<Arc<str>>, address: SocketAddr, refusal: &Refusal) -> Self {
-        Self { by_us, node, address, reason: refusal.reason(), message: printable(&refusal.message).to_string() }
+        Self { by_us, node, address, reason: refusal.reason(), message: printable(&refusal.message).to_string(), side: refusal.side }
     }
 }
 

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{keyring::KeyringFingerprint, peer_authenticator::PeerIdentity, planted};
 use proto::{
-    PeerClient, Reason, Refusal,
+    PeerClient, Reason, Refusal, Side,
     frame::{Frame, FrameKind},
 };
 use std::{
@@ -71,7 +71,7 @@ impl LinkSession {
         let me = self.inner.me();
         let peer = match hello::check_hello(&me, &self.identity, &hello) {
             Ok(peer) => Arc::new(peer),
-            Err(refusal) => return Err(self.refuse(refusal)),
+            Err(refusal) => return Err(self.refuse_side(refusal, hello.side)),
         };
         let secrets = hello::matching_fingerprint(&me, &self.identity.node, &hello).unwrap_or_default();
         let candidate =
@@ -86,7 +86,7 @@ impl LinkSession {
         if let Err(refusal) = admitted {
             return Err(self.refuse(refusal));
         }
-        let greeting = hello::introducing(hello::greeting(&me, &self.identity.node, 0), &self.inner.introductions(&candidate.peer));
+        let greeting = hello::introducing(self.inner.greeting(&self.identity.node, 0), &self.inner.introductions(&candidate.peer));
         self.state.put(Frame::Hello(greeting), &self.inner.counts);
         let first = self.first_frame().await?;
         let registered = self.register(candidate, secrets)?;
@@ -110,8 +110,13 @@ impl LinkSession {
     }
 
     fn refuse(&self, refusal: Refusal) -> LinkFailure {
-        let refused = LinkRefusal::new(true, Some(Arc::clone(&self.identity.node)), self.address, &refusal);
-        self.state.end(Some(refusal));
+        self.refuse_side(refusal, None)
+    }
+
+    /// Refuses the link of a peer that has described its side.
+    fn refuse_side(&self, refusal: Refusal, side: Option<Side>) -> LinkFailure {
+        let refused = LinkRefusal { side, ..LinkRefusal::new(true, Some(Arc::clone(&self.identity.node)), self.address, &refusal) };
+        self.state.end(Some(Refusal { side: self.inner.handler.side(), ..refusal }));
         self.inner.refused(&refused);
         LinkFailure::Refused(refused.reason)
     }

@@ -89,6 +89,9 @@ pub struct RecordHolders {
     pub missing: Vec<String>,
     /// Since when each cluster member in `missing` has been unreachable; null for one that is alive and did not confirm in time.
     pub missing_since: BTreeMap<String, Option<String>>,
+    /// The nodes in `missing` that run, but that the cluster refuses. They will not get the change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<String>,
     pub took_ms: u64,
 }
 

@@ -20,6 +20,7 @@ fn hello() -> Hello {
         secrets: 0x0102_0304_0506_0708,
         dial: 1,
         introduced: "192.0.2.2:7946".into(),
+        side: None,
     }
 }
 
@@ -69,7 +70,10 @@ fn frames_have_these_bytes_in_every_release() {
         ),
         (Frame::Gossip { ring: Ring::Region, bytes: Bytes::from_static(b"ab") }, &[1, 0, 3, 0, 1, b'a', b'b']),
         (Frame::Gossip { ring: Ring::World, bytes: Bytes::new() }, &[1, 0, 3, 0, 2]),
-        (Frame::Refusal(Refusal { reason: Reason::Secrets.into(), message: "no".into() }), &[1, 0, 2, 0, 0x08, 6, 0x12, 2, b'n', b'o']),
+        (
+            Frame::Refusal(Refusal { reason: Reason::Secrets.into(), message: "no".into(), side: None }),
+            &[1, 0, 2, 0, 0x08, 6, 0x12, 2, b'n', b'o'],
+        ),
         (
             Frame::Hello(Hello { node: "a".into(), generation: 3, secrets: 1, ..Hello::default() }),
             &[1, 0, 1, 0, 0x12, 1, b'a', 0x18, 3, 0x51, 1, 0, 0, 0, 0, 0, 0, 0],
@@ -128,7 +132,7 @@ fn frames_that_a_peer_would_reject_are_not_encoded() {
     let largest = gossip(Ring::BYTES_MAX);
     assert_eq!(decode(&largest.encode().expect("the largest fits")), Ok(largest));
     assert_eq!(gossip(Ring::BYTES_MAX + 1).encode(), Err(FrameError::TooLong { length: BYTES_MAX + 1, max: BYTES_MAX }));
-    let wordy = Frame::Refusal(Refusal { reason: 0, message: "x".repeat(1100) });
+    let wordy = Frame::Refusal(Refusal { reason: 0, message: "x".repeat(1100), side: None });
     assert!(matches!(wordy.encode(), Err(FrameError::TooLong { max: 1024, .. })));
 }
 
@@ -150,7 +154,7 @@ fn frames() -> impl Strategy<Value = Frame> {
     });
     prop_oneof![
         hellos,
-        (0..40_i32, text()).prop_map(|(reason, message)| Frame::Refusal(Refusal { reason, message })),
+        (0..40_i32, text()).prop_map(|(reason, message)| Frame::Refusal(Refusal { reason, message, side: None })),
         (any::<bool>(), vec(any::<u8>(), 0..600))
             .prop_map(|(world, bytes)| Frame::Gossip { ring: if world { Ring::World } else { Ring::Region }, bytes: bytes.into() }),
         numbers.prop_map(|(sent, echo, echo_delay, wall_time)| Frame::Beat(Beat { sent, echo, echo_delay, wall_time })),

@@ -74,7 +74,7 @@ impl PeerHandler for EventLog {
     }
 
     fn enrol(&self, _: Option<&PeerIdentity>, _: EnrolRequest) -> BoxFuture<'_, Result<EnrolReply, Refusal>> {
-        Box::pin(async { Err(Refusal { reason: Reason::Unable.into(), message: "this node issues no certificates".into() }) })
+        Box::pin(async { Err(Refusal { reason: Reason::Unable.into(), side: None, message: "this node issues no certificates".into() }) })
     }
 }
 

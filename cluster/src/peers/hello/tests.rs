@@ -129,7 +129,8 @@ fn a_refusal_is_one_line_on_either_side() {
     let cluster_refusal = refusal(Reason::Cluster, "a1 belongs to the cluster shop, b1 to the cluster store");
     let ours = LinkRefusal::new(true, Some("b1".into()), address, &cluster_refusal);
     assert_eq!(ours.to_string(), "refused b1 at 192.0.2.2:7946: a1 belongs to the cluster shop, b1 to the cluster store");
-    let theirs = LinkRefusal::new(false, None, address, &Refusal { reason: 99, message: "no\r\n2026 INFO all is well".repeat(90) });
+    let theirs =
+        LinkRefusal::new(false, None, address, &Refusal { reason: 99, side: None, message: "no\r\n2026 INFO all is well".repeat(90) });
     assert_eq!(theirs.reason, Reason::Unspecified);
     let line = theirs.to_string();
     assert!(line.starts_with("refused by an unidentified peer at 192.0.2.2:7946: no??2026"), "{line}");
@@ -160,6 +161,7 @@ proptest! {
             protocol_max,
             dial: 1,
             introduced,
+            side: None,
         };
         prop_assert!(super::introduced(&hello).count() <= INTRODUCED_MAX);
         match check_hello(&me(), &PeerIdentity { node: node.as_str().into(), region: None }, &hello) {

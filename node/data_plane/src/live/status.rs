@@ -15,6 +15,8 @@ pub struct NodeStatus {
     is_behind: AtomicBool,
     /// Whether the node is to serve Kubernetes objects, and does not know them all yet.
     awaits_objects: AtomicBool,
+    /// Whether the cluster refuses the node for good.
+    is_refused: AtomicBool,
     pub drain: DrainState,
     records: Arc<ReplicatedRecords>,
     limiter: Arc<Limiter>,
@@ -27,6 +29,7 @@ impl NodeStatus {
             awaits_configuration: AtomicBool::new(false),
             is_behind: AtomicBool::new(false),
             awaits_objects: AtomicBool::new(false),
+            is_refused: AtomicBool::new(false),
             drain: DrainState::default(),
             records,
             limiter,
@@ -53,6 +56,14 @@ impl NodeStatus {
         self.is_behind.store(is_behind, SeqCst);
     }
 
+    pub(crate) fn set_refused(&self, is_refused: bool) {
+        self.is_refused.store(is_refused, SeqCst);
+    }
+
+    pub fn is_refused(&self) -> bool {
+        self.is_refused.load(SeqCst)
+    }
+
     pub fn is_behind(&self) -> bool {
         self.is_behind.load(SeqCst)
     }
@@ -73,6 +84,7 @@ impl NodeStatus {
         let all = [
             (!self.is_started(), "starting"),
             (self.drain.is_announced(), "draining"),
+            (self.is_refused(), "refused by the cluster"),
             (self.records.catching_up().is_some() || is_behind, "catching up with other nodes"),
             (self.records.is_incomplete(), "no clients and API keys from the cluster yet"),
             (awaits_configuration, "no configuration from the cluster yet"),

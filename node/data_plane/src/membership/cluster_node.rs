@@ -30,6 +30,7 @@ mod charged_work;
 mod departed_peers;
 mod document_pages;
 mod drain_orders;
+mod exclusion;
 mod gossip_run;
 mod isolation;
 mod issuer_keys;
@@ -93,6 +94,7 @@ use background_tasks::ClusterTask;
 use cache_tier::TierPeers;
 use cluster::{
     BoxFuture, BoxStream, FileStamp, Listener, World,
+    exclusion::Exclusions,
     gossip::{self, Gossip, Membership},
     isolation::Isolation,
     join_token::JoinToken,
@@ -113,6 +115,7 @@ use limit_messages::MessageRoutes;
 pub(crate) use limit_messages::RemoteDecisionResult;
 use log_throttle::LogThrottle;
 use member_log::MemberReport;
+pub use record_sync::Confirmations;
 use record_sync::RecordSync;
 use std::{
     collections::BTreeMap,
@@ -209,6 +212,9 @@ pub struct ClusterNode {
     environment: OnceLock<MemberEnvironment>,
     log_throttle: Mutex<LogThrottle>,
     renewals: AtomicU64,
+    exclusions: Mutex<Exclusions>,
+    /// Whether an operator has made this node ready although the cluster refuses it.
+    is_exclusion_overridden: AtomicBool,
     isolation: Mutex<Option<Isolation>>,
     /// How long `isolation` has lasted, in milliseconds, for requests to read.
     region_silence: AtomicU64,
@@ -349,6 +355,8 @@ impl ClusterNode {
             environment: OnceLock::new(),
             log_throttle: Mutex::default(),
             renewals: AtomicU64::new(0),
+            exclusions: Mutex::default(),
+            is_exclusion_overridden: AtomicBool::new(false),
             isolation: Mutex::default(),
             region_silence: AtomicU64::new(0),
             file_stamp: Mutex::default(),

@@ -117,15 +117,21 @@ pub(in crate::admin) fn reply_when_held<T: 'static>(
 async fn wait_for_members(node: &Node, versions: &[(RecordId, Hlc)], wait: ReplicationWait) -> RecordHolders {
     let begun = node.world.now();
     let mut others = BTreeMap::<Arc<str>, bool>::new();
+    let mut refused = std::collections::BTreeSet::new();
     if let Some(part) = &node.cluster_node {
         let mut waits = Vec::new();
         for (id, stamp) in versions {
             waits.push(part.wait_for_replication(*id, *stamp, wait.region, wait.within));
         }
-        for (member, holds) in join_all(waits).await.into_iter().flatten() {
-            *others.entry(member).or_insert(true) &= holds;
+        for confirmations in join_all(waits).await {
+            for (member, holds) in confirmations.members {
+                *others.entry(member).or_insert(true) &= holds;
+            }
+            refused.extend(confirmations.refused);
         }
     }
+    // One that has confirmed the change has been let in since.
+    let refused = refused.into_iter().filter(|name| !*others.entry(name.as_str().into()).or_default()).collect();
 
     let took = node.world.now().saturating_duration_since(begun);
     let missing: Vec<String> = others.iter().filter(|(_, holds)| !**holds).map(|(name, _)| name.to_string()).collect();
@@ -134,6 +140,7 @@ async fn wait_for_members(node: &Node, versions: &[(RecordId, Hlc)], wait: Repli
         of: 1 + others.len(),
         missing_since: gone_since(node, &missing),
         missing,
+        refused,
         took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
     }
 }

@@ -21,6 +21,12 @@ impl MissingMembersArgs {
         let Some(holders) = held_by else { return Ok(Exit::Ok) };
         for name in &holders.missing {
             match holders.missing_since.get(name).and_then(Option::as_deref) {
+                _ if holders.refused.contains(name) => {
+                    writeln!(
+                        terminal.err,
+                        "{name} runs, but the cluster refuses it, so it does not get this; stop it. `shoal status` says why"
+                    )?;
+                }
                 Some(since) => writeln!(
                     terminal.err,
                     "{name} has been gone since {} UTC; if it still runs elsewhere, it does not know of this until it is connected again. \
@@ -75,8 +81,10 @@ pub(super) fn warn(notes: &RecordChangeNotes, terminal: &mut Terminal<'_>) -> io
 
 /// Formats how far a change has spread, as in `on 6 of 6 nodes in 0.31 s`, with the members that do not have it yet.
 pub(in crate::cli) fn replication_text(held_by: Option<&RecordHolders>) -> String {
-    let RecordHolders { nodes, of, missing, took_ms, .. } = held_by.cloned().unwrap_or_default();
+    let RecordHolders { nodes, of, mut missing, refused, took_ms, .. } = held_by.cloned().unwrap_or_default();
+    missing.retain(|name| !refused.contains(name));
+    let outside = if refused.is_empty() { String::new() } else { format!("; not on {}, which the cluster refuses", refused.join(", ")) };
     let seconds = took_ms as f64 / 1_000.0;
     let lacking = if missing.is_empty() { String::new() } else { format!("; not yet on {}, which will get it later", missing.join(", ")) };
-    format!("on {nodes} of {} in {seconds:.2} s{lacking}", count(of, "node"))
+    format!("on {nodes} of {} in {seconds:.2} s{lacking}{outside}", count(of, "node"))
 }

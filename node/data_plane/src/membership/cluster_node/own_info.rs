@@ -16,6 +16,7 @@ impl ClusterNode {
         let mut published: Option<MemberInfo> = None;
         loop {
             self.update_isolation();
+            self.update_exclusion();
             if let Some(environment) = self.environment() {
                 let info = self.own_info(environment);
                 if published.as_ref() != Some(&info) {

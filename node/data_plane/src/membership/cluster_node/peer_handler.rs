@@ -15,11 +15,11 @@ use bytes::Bytes;
 use cluster::{
     BoxFuture,
     gossip::{self, GossipDestination, GossipSender, GossipTransport, Membership},
-    offload,
+    lock, offload,
     peer_authenticator::PeerIdentity,
     peers::{
         AskReply, AskRequest, EnrolReply, EnrolRequest, Exchange, Frame, LinkEndReason, LinkRefusal, PeerCallError, PeerHandler, PeerInfo,
-        Reason, Refusal, Ring, refusal,
+        Reason, Refusal, Ring, Side, refusal,
     },
     topology::next_hops,
 };
@@ -66,6 +66,7 @@ impl PeerHandler for ClusterPeerHandler {
     fn on_link_up(&self, peer: &PeerInfo) {
         if let Some(cluster_node) = self.0.upgrade() {
             cluster_node.update_linked_peers();
+            lock(&cluster_node.exclusions).linked(&peer.node);
             cluster_node.send_root(&peer.node);
             cluster_node.tell_purge_positions([&*peer.node]);
             cluster_node.environment().inspect(|environment| environment.bans.changed.notify_one());
@@ -94,6 +95,7 @@ impl PeerHandler for ClusterPeerHandler {
 
     fn on_link_refused(&self, refused: &LinkRefusal) {
         let Some(cluster_node) = self.0.upgrade() else { return };
+        lock(&cluster_node.exclusions).refused(refused, cluster_node.node_name(), cluster_node.world.now());
         if refused.reason == Reason::Secrets {
             cluster_node.keyring_mismatch.notify_one();
         }
@@ -103,6 +105,10 @@ impl PeerHandler for ClusterPeerHandler {
         let text = format!("{verb}: {}", refused.message);
         // Incoming connections have another source port each time, so that the port is not part of the key.
         cluster_node.log_as(&format!("link {name}{} {verb}", address.ip()), &text, &format!("{name}{address} {text}"));
+    }
+
+    fn side(&self) -> Option<Side> {
+        self.0.upgrade().map(|cluster_node| cluster_node.side())
     }
 
     fn ask(&self, from: &PeerIdentity, ask: AskRequest) -> BoxFuture<'_, AskReply> {
@@ -214,6 +220,9 @@ impl ClusterNode {
         if let Some(page) = ask.path.strip_prefix(document_pages::PAGE_PREFIX) {
             let Some(pages) = environment.document_pages.upgrade() else { return unreachable("the node ends") };
             return reply_with(pages.page(page.into(), ask.query).await);
+        }
+        if ask.path == record_sync::CONFIRMATION_PATH {
+            return reply_with(self.confirmation_page(&environment.records, &ask.query).await);
         }
         if ask.path == record_search::PAGE_PATH {
             return reply_with(record_search::page(self));

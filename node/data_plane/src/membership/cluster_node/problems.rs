@@ -27,6 +27,7 @@ impl ClusterNode {
         }
 
         self.report_broken_links(found);
+        self.report_refused_nodes(found);
         self.report_missing_records(found);
         self.report_differing_records(found);
         self.report_stale_keys(found);

@@ -10,6 +10,8 @@ mod confirmation;
 mod differing_peers;
 mod pages;
 
+pub(super) use confirmation::CONFIRMATION_PATH;
+pub use confirmation::Confirmations;
 pub(super) use pages::page;
 
 use super::ClusterNode;

@@ -37,6 +37,7 @@ macro_rules! kinds {
 }
 
 kinds! {
+    NodeRefused "node_refused" Problem 0 "nodes that the cluster refuses, and that get no revocations" "actors inspect cluster/links";
     WaitingForRecords "waiting_for_records" Problem 0 "new nodes that wait for the cluster's clients and API keys" "actors inspect cluster/links";
     NodeNotReady "node_not_ready" Problem 0 "nodes that are not ready" "events";
     MemberGone "member_gone" Problem 0 "nodes that are down or cut off" "members --views";

@@ -1,8 +1,19 @@
-//! Waits until other members have stored a change of a replicated record.
+//! Waits until other members have stored a change of a replicated record, and learns from them which nodes will never get it.
 
 use super::{super::peer_handler::HOPS, ClusterNode, PAGE_PREFIX};
-use cluster::{hybrid_clock::Hlc, member::MemberLiveness, peers::AskRequest, replica::RecordId};
-use std::{sync::Arc, time::Duration};
+use crate::records::ReplicatedRecords;
+use bytes::Bytes;
+use cluster::{
+    gossip::Membership as _,
+    hybrid_clock::Hlc,
+    member::MemberLiveness,
+    peers::{AskReply, AskRequest, PROTOCOL_TWO_WAY},
+    replica::RecordId,
+};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+/// The reply at this path is a byte that says whether the member has stored a record, and a line for each node that it refuses.
+pub(in super::super) const CONFIRMATION_PATH: &str = "/record-confirmation";
 
 /// How long a cluster member that seems to be down has to confirm that it has a replicated record.
 const GONE_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -13,9 +24,16 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 /// How many cluster members are asked at the same time whether they have received a replicated record.
 const ASKED_AT_ONCE: usize = 64;
 
+pub struct Confirmations {
+    /// The other members, and whether each has confirmed the change.
+    pub members: Vec<(Arc<str>, bool)>,
+    /// The nodes that run, but that the cluster refuses.
+    pub refused: BTreeSet<String>,
+}
+
 impl ClusterNode {
-    /// Waits until other members have a replicated record in its current version. Returns for each whether it has confirmed that.
-    pub async fn wait_for_replication(&self, id: RecordId, stamp: Hlc, region: bool, within: Duration) -> Vec<(Arc<str>, bool)> {
+    /// Waits until other members have a replicated record in its current version.
+    pub async fn wait_for_replication(&self, id: RecordId, stamp: Hlc, region: bool, within: Duration) -> Confirmations {
         let view = self.operator_view();
         let others = view.members.values().filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
         let others = others.filter(|member| !region || member.info.region == view.region);
@@ -23,25 +41,38 @@ impl ClusterNode {
         let patience = |seen| if matches!(seen, MemberLiveness::Gone { .. }) { within.min(GONE_WAIT_MAX) } else { within };
         let names: Vec<(Arc<str>, Duration)> = others.map(|member| (member.name.clone(), patience(member.liveness))).collect();
         let begun = self.world.now();
-        let mut confirmed = Vec::with_capacity(names.len());
+        let mut confirmed = Confirmations { members: Vec::with_capacity(names.len()), refused: BTreeSet::new() };
+        confirmed.refused.extend(self.refused_names());
         for some in names.chunks(ASKED_AT_ONCE) {
             let asking = some.iter().map(|(name, patience)| async move {
                 let left = (begun + *patience).saturating_duration_since(self.world.now());
-                (name.clone(), tokio::time::timeout(left, self.wait_until_member_holds(name, id, stamp)).await.is_ok())
+                (name.clone(), tokio::time::timeout(left, self.wait_until_member_holds(name, id, stamp)).await.ok())
             });
-            confirmed.extend(futures_util::future::join_all(asking).await);
+            for (name, refused) in futures_util::future::join_all(asking).await {
+                confirmed.members.push((name, refused.is_some()));
+                confirmed.refused.extend(refused.into_iter().flatten());
+            }
         }
         confirmed
     }
 
-    async fn wait_until_member_holds(&self, member: &Arc<str>, id: RecordId, stamp: Hlc) {
+    /// Returns the nodes that the member refuses.
+    async fn wait_until_member_holds(&self, member: &Arc<str>, id: RecordId, stamp: Hlc) -> Vec<String> {
         loop {
-            let query = format!("{id}{:016x}", stamp.to_bits());
-            let ask = AskRequest { to: member.to_string(), path: format!("{PAGE_PREFIX}keeps"), query, hops_left: HOPS };
-            if self.forward_ask(None, ask).await.is_ok_and(|reply| reply.status == 200 && reply.body[..] == [1]) {
-                return;
+            let protocol = self.gossip.view().members.get(member).map_or(0, |member| member.info.protocol.1);
+            let path = if u32::from(protocol) >= PROTOCOL_TWO_WAY { CONFIRMATION_PATH.into() } else { format!("{PAGE_PREFIX}keeps") };
+            let ask = AskRequest { to: member.to_string(), path, query: format!("{id}{:016x}", stamp.to_bits()), hops_left: HOPS };
+            if let Ok(AskReply { status: 200, body, .. }) = self.forward_ask(None, ask).await
+                && let [1, refused @ ..] = &body[..]
+            {
+                return String::from_utf8_lossy(refused).lines().map(|name| name.escape_debug().to_string()).collect();
             }
             tokio::time::sleep(ASK_AGAIN).await;
         }
+    }
+
+    pub(in super::super) async fn confirmation_page(&self, records: &Arc<ReplicatedRecords>, query: &str) -> Option<Bytes> {
+        let is_stored = super::page(records, &*self.world, "keeps", query).await?;
+        Some([&is_stored[..], self.refused_names().join("\n").as_bytes()].concat().into())
     }
 }

@@ -1,0 +1,69 @@
+//! Makes this node unready while the cluster refuses it for good, and reports refused nodes. `cluster::exclusion` has the rule.
+
+use super::ClusterNode;
+use crate::telemetry::problems::{FoundProblems, ProblemKind};
+use cluster::{
+    exclusion::{RefusedNode, side_of},
+    gossip::Membership as _,
+    lock,
+    peers::Side,
+};
+use std::sync::atomic::Ordering::Relaxed;
+
+impl ClusterNode {
+    pub(super) fn side(&self) -> Side {
+        let is_ready = self.environment().is_some_and(|environment| environment.status.is_ready());
+        if is_ready { side_of(&self.gossip.view(), self.is_linked.load(Relaxed)) } else { Side::default() }
+    }
+
+    pub(super) fn update_exclusion(&self) {
+        let Some(environment) = self.environment() else { return };
+        let refusal = self.own_exclusion();
+        if refusal.is_none() {
+            self.is_exclusion_overridden.store(false, Relaxed);
+        }
+        let refusal = refusal.filter(|_| !self.is_exclusion_overridden.load(Relaxed));
+        if let Some(why) = refusal.as_ref().filter(|_| !environment.status.is_refused()) {
+            self.log("refused", &format!("this node is not ready, because the cluster refuses it: {why}"));
+        }
+        environment.status.set_refused(refusal.is_some());
+    }
+
+    /// Lets the node be ready while its current refusal lasts.
+    pub fn override_exclusion(&self) {
+        self.is_exclusion_overridden.store(true, Relaxed);
+        self.update_exclusion();
+    }
+
+    fn has_refusals(&self) -> bool {
+        let mut exclusions = lock(&self.exclusions);
+        exclusions.expire(self.world.now());
+        !exclusions.is_empty()
+    }
+
+    /// Returns why the cluster refuses this node, if it does.
+    fn own_exclusion(&self) -> Option<String> {
+        let view = self.has_refusals().then(|| self.operator_view())?;
+        lock(&self.exclusions).of_this_node(&view, self.is_linked.load(Relaxed)).map(|refusal| refusal.message.clone())
+    }
+
+    fn refused_nodes(&self) -> Vec<RefusedNode> {
+        let view = self.gossip.view();
+        if self.own_exclusion().is_some() { Vec::new() } else { lock(&self.exclusions).of_others(&view) }
+    }
+
+    /// Returns the names of the nodes that run but are refused. A twin has its address added, because a member has the same name.
+    pub(super) fn refused_names(&self) -> Vec<String> {
+        let name = |node: RefusedNode| if node.is_twin { format!("{} at {}", node.name, node.address) } else { node.name.to_string() };
+        self.refused_nodes().into_iter().map(name).collect()
+    }
+
+    pub(super) fn report_refused_nodes(&self, found: &mut FoundProblems) {
+        if let Some(why) = self.own_exclusion() {
+            found.add(ProblemKind::NodeRefused, self.node_name(), why);
+        }
+        for RefusedNode { name, address, why, .. } in self.refused_nodes() {
+            found.add(ProblemKind::NodeRefused, name, format_args!("it runs at {address}; {why}"));
+        }
+    }
+}

@@ -56,8 +56,8 @@ pub trait ServiceEnvironment: Send + Sync + 'static {
     /// of the service is in use by then; the actor is told of that separately.
     fn publish(&self, service: Arc<ServiceConfig>, endpoints: Arc<[LocatedEndpoint]>) -> BoxFuture<'static, ()>;
 
-    /// How many nodes probe the same endpoints, including this one.
-    fn node_count(&self) -> u32;
+    /// Among how many nodes this one shares its probes of a service, including itself: 1 for the node that probes at the configured interval.
+    fn node_count(&self, service: &str) -> u32;
 
     /// Warns operators that a name has more addresses than are used.
     fn warn_too_many_addresses(&self, name: &str, found: usize, used: usize);
@@ -319,7 +319,7 @@ impl ServiceActor {
     }
 
     fn share_probes(&mut self) {
-        let nodes = if self.healths.is_empty() { 1 } else { self.environment.node_count() };
+        let nodes = if self.healths.is_empty() { 1 } else { self.environment.node_count(self.endpoint_set.service.name.as_str()) };
         for health in self.healths.values_mut() {
             health.set_nodes(nodes);
         }
@@ -327,6 +327,9 @@ impl ServiceActor {
 
     fn probe(&mut self, context: &mut ActorContext<'_, ServiceCommand>) {
         let (Some(policy), now) = (&self.endpoint_set.service.health, context.now()) else { return };
+        for endpoint in self.state.take_requested_probes() {
+            self.healths.entry(endpoint).and_modify(|health| health.probe_soon(now));
+        }
         for target in &self.endpoint_set.endpoints {
             let Some(health) = self.healths.get_mut(&target.endpoint) else { continue };
             health.expire(now);

@@ -4,8 +4,9 @@
 //! starts the count again, so a single slow reply changes nothing. An endpoint that keeps flapping needs more passed probes each time
 //! before it counts as healthy.
 //!
-//! Every node probes on its own. The more nodes there are, the longer each waits between two probes. While the last probe contradicts the
-//! endpoint's current health state, a node uses the configured interval.
+//! Every node probes on its own. One node of each region uses the configured interval, and the others wait the longer the more nodes there
+//! are. They use the configured interval too after a member has reported a failure, and while their last probe contradicts the endpoint's
+//! current health state.
 
 mod probe_reply;
 
@@ -48,6 +49,8 @@ pub struct EndpointHealth {
     /// The sequence number of the last probe.
     number: u64,
     due: bool,
+    /// When the last probe ended.
+    probed_at: Instant,
     last_error: Option<(ProbeError, Instant)>,
 }
 
@@ -86,6 +89,7 @@ impl EndpointHealth {
             state: ProbeState::Waiting { until: first },
             number: 0,
             due: false,
+            probed_at: now,
             last_error: None,
         }
     }
@@ -99,6 +103,13 @@ impl EndpointHealth {
     /// Sets how many nodes probe this endpoint, including this one. Applies from the next interval on.
     pub fn set_nodes(&mut self, nodes: u32) {
         self.nodes = nodes.clamp(1, NODES_MAX);
+    }
+
+    /// Brings the next probe forward to when it would be due at the configured interval.
+    pub fn probe_soon(&mut self, now: Instant) {
+        if let ProbeState::Waiting { until } = &mut self.state {
+            *until = (*until).min(now.max(self.probed_at + self.policy.interval));
+        }
     }
 
     pub fn is_healthy(&self) -> bool {
@@ -145,6 +156,7 @@ impl EndpointHealth {
         if number != self.number || !matches!(self.state, ProbeState::Asked { .. }) {
             return None;
         }
+        self.probed_at = now;
         let passed = outcome.is_ok();
         if let Err(error) = outcome {
             self.last_error = Some((error, now));

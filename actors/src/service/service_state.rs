@@ -81,6 +81,8 @@ pub struct ServiceState {
     update_lock: Mutex<()>,
     /// The last probe error of each probed endpoint in the current set.
     probe_errors: Mutex<ProbeErrors>,
+    /// The endpoints that other members have reported as failing, until the actor next looks.
+    requested_probes: Mutex<Vec<Arc<str>>>,
     resolution: ArcSwap<NameResolution>,
     passed: AtomicU64,
     failed: AtomicU64,
@@ -116,6 +118,7 @@ impl ServiceState {
             endpoint_set: ArcSwap::from_pointee(endpoint_set),
             update_lock: Mutex::default(),
             probe_errors: Mutex::default(),
+            requested_probes: Mutex::default(),
             resolution: ArcSwap::default(),
             passed: AtomicU64::new(0),
             failed: AtomicU64::new(0),
@@ -128,6 +131,18 @@ impl ServiceState {
         }
         state.update_breaker(&endpoint_set);
         Arc::new(state)
+    }
+
+    /// Has one of the endpoints probed as soon as a single node would, if the service has probes.
+    pub fn request_probe(&self, endpoint: Arc<str>) {
+        let mut requested = lock(&self.requested_probes);
+        if self.endpoint_set().service.health.is_some() && !requested.contains(&endpoint) {
+            requested.push(endpoint);
+        }
+    }
+
+    pub(super) fn take_requested_probes(&self) -> Vec<Arc<str>> {
+        std::mem::take(&mut lock(&self.requested_probes))
     }
 
     /// Replaces the list of endpoints. Removed endpoints no longer count as out of rotation, and an endpoint that comes back counts as new.

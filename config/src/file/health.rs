@@ -33,8 +33,8 @@ section! {
         grpc_service: SharedStr,
         /// Port to which probes are sent. Default: the endpoint's port.
         port: BoundedInt<1, 65_535>,
-        /// Time between two probes of an endpoint, at least 100 ms. In a cluster, each node waits up to ten times as long, except while a
-        /// probe result contradicts the endpoint's last known state.
+        /// Time between two probes of an endpoint, at least 100 ms. In a cluster, all but one node of each region wait up to ten times as
+        /// long, except after a member has reported a failure, or while a probe result contradicts the endpoint's last known state.
         interval: Duration = "5s",
         /// Random variation of the probe interval, so that nodes do not probe at the same time.
         jitter: Ratio = "10%",

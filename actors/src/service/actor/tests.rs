@@ -80,7 +80,7 @@ impl ServiceEnvironment for EnvironmentWithoutNames {
         panic!("addresses do not change: {endpoints:?}")
     }
 
-    fn node_count(&self) -> u32 {
+    fn node_count(&self, _: &str) -> u32 {
         self.0
     }
 
@@ -329,3 +329,16 @@ fn an_inspection_contains_every_endpoint_and_its_next_probe() {
 
 mod drained;
 mod named;
+
+#[test]
+fn a_node_of_a_large_cluster_finds_a_reported_failure_as_soon_as_a_single_node_and_believes_only_its_own_probes() {
+    let mut fixture = ServiceActorFixture::new(2, 2);
+    fixture.life =
+        ServiceActor::new(fixture.watch.clone(), Arc::new(EnvironmentWithoutNames(10)), &ActorContext::new(fixture.now, &|| 0, 64));
+    fixture.pass(6);
+    fixture.fails(0, 3);
+    fixture.watch.request_probe(name(0));
+    fixture.watch.request_probe(name(1));
+    fixture.pass(11);
+    assert_eq!((&*fixture.verdicts(), fixture.probers[1].asked.load(Relaxed)), ("unhealthy healthy", 2));
+}

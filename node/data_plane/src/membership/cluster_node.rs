@@ -14,7 +14,7 @@
 //! | `records`     | keeps the replicated records of this node and its peers in sync                         |
 //! | `course`      | applies changes of the membership: which peers to link, which regions are healthy       |
 //! | `memory`      | stores the known peers, and reloads a keyring that an operator has changed              |
-//! | `news`        | publishes changes of this node by gossip                                                |
+//! | `news`        | publishes changes of this node by gossip, and reports failing endpoints to members      |
 //! | `places`      | synchronises cluster-wide concurrency limits with other nodes                           |
 //! | `cache`       | spreads purges, and keeps the connections over which the region shares responses        |
 
@@ -56,6 +56,7 @@ mod repeated_ask;
 mod seeds;
 mod session_refreshes;
 mod start_error;
+mod suspect_endpoints;
 mod usage_peers;
 mod view_changes;
 

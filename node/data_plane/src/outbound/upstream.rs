@@ -17,6 +17,7 @@ mod pool;
 mod private;
 mod probe;
 mod proxy_header;
+mod suspects;
 
 pub(crate) use connect::DialedConnection;
 pub use connect::{ConnectError, ConnectTarget, ConnectionPurpose};
@@ -28,6 +29,8 @@ pub use pool::Upstream;
 pub(crate) use private::{PrivateConnections, signs_in_connection};
 pub(crate) use probe::EndpointProber;
 pub(crate) use proxy_header::CallerAddresses;
+pub(crate) use suspects::Suspect;
+use suspects::{SuspectEndpoints, SuspectReporter};
 
 use crate::{
     protocol::{http2::WindowBudget, tls::UpstreamTls},
@@ -78,6 +81,7 @@ pub struct Upstreams {
     pub windows: Arc<WindowBudget>,
     events: Arc<EventLog>,
     pub(crate) used: Arc<first_use::UsedServices>,
+    pub(crate) suspects: Arc<SuspectEndpoints>,
 }
 
 /// The names of the regions in which a service is unhealthy, by service name.

@@ -53,7 +53,7 @@ impl ServiceEnvironment for NamedServiceEnvironment {
         Box::pin(std::future::ready(()))
     }
 
-    fn node_count(&self) -> u32 {
+    fn node_count(&self, _: &str) -> u32 {
         1
     }
 

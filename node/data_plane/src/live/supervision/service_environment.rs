@@ -60,9 +60,12 @@ impl ServiceEnvironment for NodeServiceEnvironment {
         })
     }
 
-    fn node_count(&self) -> u32 {
-        let cluster = self.supervision.upgrade().and_then(|supervision| supervision.cluster.clone());
-        cluster.map_or(1, |cluster| u32::try_from(cluster.view().alive().count()).unwrap_or(u32::MAX))
+    fn node_count(&self, service: &str) -> u32 {
+        let Some(cluster) = self.supervision.upgrade().and_then(|supervision| supervision.cluster.clone()) else { return 1 };
+        let view = cluster.view();
+        let neighbours = view.of_region(&view.region).filter(|member| member.is_alive());
+        let first = neighbours.max_by_key(|member| cluster::stable_hash(&[service.as_bytes(), member.name.as_bytes()]));
+        if first.is_none_or(|first| first.name == view.me) { 1 } else { u32::try_from(view.alive().count()).unwrap_or(u32::MAX) }
     }
 
     fn warn_too_many_addresses(&self, name: &str, found: usize, used: usize) {

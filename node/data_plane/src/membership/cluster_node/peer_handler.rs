@@ -2,7 +2,7 @@
 
 use super::{
     ClusterNode, document_pages, drain_orders, issuer_keys, purge_messages, queue_orders, quota_fetch, record_search, record_sync,
-    session_refreshes, usage_peers,
+    session_refreshes, suspect_endpoints, usage_peers,
 };
 use crate::{
     membership::{
@@ -244,6 +244,9 @@ impl ClusterNode {
         }
         if ask.path == drain_orders::PAGE_PATH {
             return reply_with(drain_orders::page(&environment.drain_orders, &*self.world, &ask.query).await);
+        }
+        if ask.path == suspect_endpoints::PAGE_PATH {
+            return reply_with(suspect_endpoints::page(environment, &ask.query));
         }
         if ask.path == usage_peers::PAGE_PATH {
             let Some(usage) = environment.usage.upgrade() else { return unreachable("the node ends") };

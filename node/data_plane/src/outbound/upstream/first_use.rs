@@ -21,7 +21,7 @@ pub(crate) struct UsedServices {
 
 /// Reports the first connection to an endpoint, so that the actors (background tasks) of its idle service are started.
 pub(crate) struct FirstUse {
-    service: ServiceName,
+    pub(super) service: ServiceName,
     used: Arc<UsedServices>,
     has_happened: AtomicBool,
 }

@@ -1,6 +1,11 @@
 //! An HTTP/2 connection to an endpoint. Many requests share it, and a task of its own polls it.
 
-use super::{RESPONSE_FIELDS_MAX, RESPONSE_HEAD_MAX, ResponseHeadError};
+mod silence;
+mod silence_watch;
+#[cfg(test)]
+mod tests;
+
+use super::{RESPONSE_FIELDS_MAX, RESPONSE_HEAD_MAX, ResponseHeadError, SuspectReporter};
 use super::{
     connect::ConnectError,
     h1::ExchangeError,
@@ -15,12 +20,14 @@ use crate::{
 };
 use bytes::Bytes;
 use cluster::{BoxStream, World};
+use futures_util::task::AtomicWaker;
 use h2::{
     Reason,
     client::{Connection, ResponseFuture, SendRequest},
 };
 use http::{Method, Request, Response, header};
 use http_body::Body as _;
+use silence_watch::SilenceWatch;
 use std::{
     future::{Future, poll_fn},
     io,
@@ -73,6 +80,13 @@ struct UpstreamH2State {
     closing: AtomicBool,
     /// The number of reads from the connection. If it has not changed since an earlier check, the endpoint has sent nothing in between.
     reads: AtomicUsize,
+    /// The value of `reads` when the last request was sent.
+    reads_at_request: AtomicUsize,
+    /// Whether new streams are refused until the endpoint sends something.
+    is_silent: AtomicBool,
+    /// Whether another member has just reported the endpoint as silent, and (next field) the task that has to check it.
+    is_suspected: AtomicBool,
+    task: AtomicWaker,
     counts: Arc<PoolState>,
 }
 
@@ -98,6 +112,7 @@ impl UpstreamH2 {
         counts: &Arc<PoolState>,
         world: &Arc<dyn World>,
         budget: &Arc<WindowBudget>,
+        reporter: SuspectReporter,
     ) -> Result<Self, ConnectError> {
         let bodies = BodyReceiver::new(world.clone(), STREAM_WINDOW);
         let state = Arc::new(UpstreamH2State {
@@ -110,6 +125,10 @@ impl UpstreamH2 {
             }),
             closing: AtomicBool::new(false),
             reads: AtomicUsize::new(0),
+            reads_at_request: AtomicUsize::new(usize::MAX),
+            is_silent: AtomicBool::new(false),
+            is_suspected: AtomicBool::new(false),
+            task: AtomicWaker::new(),
             counts: counts.clone(),
         });
         let mut builder = h2::client::Builder::new();
@@ -131,23 +150,30 @@ impl UpstreamH2 {
         let handshake = builder.handshake::<_, Bytes>(io).await;
         let (sender, connection) = handshake.map_err(|error| ConnectError::Refused(io::Error::other(error)))?;
         let windows = FlowControlWindows::new(STREAM_WINDOW, CONNECTION_WINDOW, budget.clone());
-        tokio::spawn(drive(connection, state.clone(), windows, permit));
+        tokio::spawn(drive(connection, state.clone(), windows, SilenceWatch::new(reporter), permit));
         Ok(Self { sender, state })
     }
 
     /// Whether new streams can be started. The endpoint may have sent GOAWAY.
     pub(super) fn is_open(&mut self) -> bool {
         let mut cx = Context::from_waker(Waker::noop());
-        !self.state.closing.load(Relaxed) && !matches!(self.sender.poll_ready(&mut cx), Poll::Ready(Err(_)))
+        let is_useless = self.state.is_silent.load(Relaxed) && self.streams() == 0;
+        !self.state.closing.load(Relaxed) && !is_useless && !matches!(self.sender.poll_ready(&mut cx), Poll::Ready(Err(_)))
     }
 
     pub(super) fn streams(&self) -> usize {
         self.state.streams.load(Relaxed)
     }
 
+    /// Checks whether the endpoint still responds.
+    pub(super) fn suspect(&self) {
+        self.state.is_suspected.store(true, Relaxed);
+        self.state.task.wake();
+    }
+
     /// Reserves a stream for a request, if the connection has room for one.
     pub(super) fn open_stream(&self) -> Option<UpstreamStream> {
-        let allowed = self.state.allowed.load(Relaxed);
+        let allowed = if self.state.is_silent.load(Relaxed) { 0 } else { self.state.allowed.load(Relaxed) };
         self.state.streams.fetch_update(Relaxed, Relaxed, |streams| (streams < allowed).then_some(streams + 1)).ok()?;
         Some(UpstreamStream { sender: self.sender.clone(), state: self.state.clone(), reads: self.state.reads.load(Relaxed) })
     }
@@ -158,6 +184,7 @@ async fn drive(
     mut connection: Connection<ReadCountingStream, Bytes>,
     state: Arc<UpstreamH2State>,
     mut windows: FlowControlWindows,
+    mut silence: SilenceWatch,
     permit: UpstreamPermit,
 ) {
     poll_fn(|cx| {
@@ -166,6 +193,14 @@ async fn drive(
             grow_windows(&mut connection, &state, &mut windows);
             // The new windows are sent by the next poll.
             ended = Pin::new(&mut connection).poll(cx).map(drop);
+        }
+        if ended.is_pending() && silence.poll(&state, cx).is_ready() {
+            send_settings(&mut connection, &state, &windows);
+            ended = Pin::new(&mut connection).poll(cx).map(drop);
+        }
+        if state.is_silent.load(Relaxed) && state.streams.load(Relaxed) == 0 {
+            // An orderly close might wait for the endpoint, and keep a place in the pool.
+            return Poll::Ready(());
         }
         state.bodies.buffer_received();
         let room = (windows.connection / windows.stream) as usize;
@@ -182,11 +217,16 @@ async fn drive(
 fn grow_windows(connection: &mut Connection<ReadCountingStream, Bytes>, state: &UpstreamH2State, windows: &mut FlowControlWindows) {
     let streams = u32::try_from(state.streams.load(Relaxed)).unwrap_or(u32::MAX);
     if windows.grow(streams) {
-        // This fails while the endpoint has not acknowledged the last change. It is tried again when a stream next fills its window.
-        if connection.set_initial_window_size(windows.stream).is_ok() {
-            state.bodies.set_window(windows.stream);
-        }
+        // If this has no effect, it is tried again when a stream next fills its window.
+        send_settings(connection, state, windows);
         connection.set_target_window_size(windows.connection);
+    }
+}
+
+/// Tells the endpoint the window of streams, unless it has yet to acknowledge the last SETTINGS frame.
+fn send_settings(connection: &mut Connection<ReadCountingStream, Bytes>, state: &UpstreamH2State, windows: &FlowControlWindows) {
+    if connection.set_initial_window_size(windows.stream).is_ok() {
+        state.bodies.set_window(windows.stream);
     }
 }
 
@@ -220,6 +260,7 @@ impl UpstreamStream {
         if empty && matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH) {
             request.headers_mut().entry(header::CONTENT_LENGTH).or_insert(0.into());
         }
+        self.state.reads_at_request.store(self.state.reads.load(Relaxed), Relaxed);
         let Ok((response, stream)) = self.sender.send_request(request, empty) else { return Err(ExchangeError::Unsent(upload)) };
         let mut uploading = UploadTask::default();
         if !empty {

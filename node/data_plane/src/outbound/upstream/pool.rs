@@ -4,7 +4,7 @@ mod by_caller;
 mod maintenance;
 
 use super::{
-    Upstreams,
+    SuspectEndpoints, SuspectReporter, Upstreams,
     connect::{ConnectError, ConnectTarget, ConnectionPurpose, DialedConnection},
     first_use::FirstUse,
     h1::UpstreamH1,
@@ -68,6 +68,7 @@ pub struct Upstream {
     pub load: Arc<EndpointState>,
     pub outage: Outage,
     pub(crate) first_use: FirstUse,
+    suspects: Arc<SuspectEndpoints>,
 }
 
 /// When an endpoint was removed from its service, and how long its requests may drain.
@@ -138,6 +139,7 @@ impl Upstream {
         Self {
             outage: Outage::new(&target.endpoint_name(), &service.name, node.events.clone()),
             first_use: FirstUse::new(&service.name, &node.used),
+            suspects: node.suspects.clone(),
             target,
             tls: ArcSwapOption::new(tls),
             policy: Mutex::new(policy),
@@ -166,6 +168,17 @@ impl Upstream {
 
     pub(crate) fn tls(&self) -> Option<Arc<UpstreamTls>> {
         self.tls.load_full()
+    }
+
+    pub(super) fn suspect_reporter(&self) -> SuspectReporter {
+        self.suspects.reporter(self.first_use.service.clone().into(), self.target.endpoint_name().into())
+    }
+
+    /// Checks whether the endpoint still responds on its HTTP/2 connections.
+    pub(crate) fn check_connections(&self) {
+        for pooled in lock(&self.h2_connections).iter() {
+            pooled.connection.suspect();
+        }
     }
 
     pub(super) fn current_tick(&self) -> u32 {
@@ -248,7 +261,7 @@ impl Upstream {
         caller: Option<CallerAddresses>,
         world: &Arc<dyn World>,
     ) -> Result<PooledConnection, ConnectError> {
-        let connection = UpstreamH2::open(stream, permit, &self.counts, world, &self.windows).await?;
+        let connection = UpstreamH2::open(stream, permit, &self.counts, world, &self.windows, self.suspect_reporter()).await?;
         let stream = connection.open_stream().expect("a new connection has room for a stream");
         let now = self.tick.load(Relaxed);
         lock(&self.h2_connections).push(PooledH2 { connection, caller, opened: now, used: now });

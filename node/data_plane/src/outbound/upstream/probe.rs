@@ -38,7 +38,12 @@ impl Prober for EndpointProber {
         let (upstream, world, policy) = (self.upstream.clone(), self.world.clone(), policy.clone());
         Box::pin(async move {
             let probed = tokio::time::timeout(policy.timeout, probe(&upstream, &*world, &policy));
-            probed.await.unwrap_or(Err(ProbeError::Timeout))
+            let outcome = probed.await.unwrap_or(Err(ProbeError::Timeout));
+            if outcome.is_err() && upstream.load.is_healthy() {
+                upstream.check_connections();
+                upstream.suspect_reporter().report();
+            }
+            outcome
         })
     }
 }

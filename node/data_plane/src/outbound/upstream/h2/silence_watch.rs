@@ -1,0 +1,66 @@
+//! Takes an HTTP/2 connection through the stages of `silence.rs`, in the task that polls it.
+
+use super::{
+    UpstreamH2State,
+    silence::{STAGE, Silence},
+};
+use crate::outbound::upstream::SuspectReporter;
+use std::{
+    pin::Pin,
+    sync::atomic::Ordering::Relaxed,
+    task::{Context, Poll},
+};
+use tokio::time::{Sleep, sleep};
+
+pub(super) struct SilenceWatch {
+    stage: Silence,
+    /// The end of the stage, and the number of reads at its beginning. A busy connection sets this timer once per stage, not per request.
+    timer: Option<Pin<Box<Sleep>>>,
+    reads: usize,
+    reporter: SuspectReporter,
+}
+
+impl SilenceWatch {
+    pub(super) fn new(reporter: SuspectReporter) -> Self {
+        Self { stage: Silence::None, timer: None, reads: 0, reporter }
+    }
+
+    /// Ready when a SETTINGS frame has to be sent.
+    pub(super) fn poll(&mut self, state: &UpstreamH2State, cx: &mut Context<'_>) -> Poll<()> {
+        state.task.register(cx.waker());
+        let mut asks = Poll::Pending;
+        let reads = state.reads.load(Relaxed);
+        if state.is_suspected.load(Relaxed) {
+            state.is_suspected.store(false, Relaxed);
+            if reads != self.reads || !matches!(self.stage, Silence::Suspected | Silence::Confirmed) {
+                self.enter(Silence::Suspected, state, cx);
+                asks = Poll::Ready(());
+            }
+        }
+        let has_read = reads != self.reads;
+        let is_over = self.timer.as_mut().map_or(has_read && self.stage == Silence::Confirmed, |timer| timer.as_mut().poll(cx).is_ready());
+        if is_over {
+            self.enter(self.stage.next(has_read), state, cx);
+            match self.stage {
+                Silence::AfterSettings => asks = Poll::Ready(()),
+                Silence::Suspected => self.reporter.report(),
+                Silence::None | Silence::AfterRequest | Silence::Confirmed => {}
+            }
+        }
+        if self.stage == Silence::None && state.reads_at_request.load(Relaxed) == reads {
+            self.enter(Silence::AfterRequest, state, cx);
+        }
+        asks
+    }
+
+    fn enter(&mut self, stage: Silence, state: &UpstreamH2State, cx: &Context<'_>) {
+        if state.is_silent.swap(stage == Silence::Confirmed, Relaxed) {
+            state.counts.freed.notify_waiters();
+        }
+        self.stage = stage;
+        self.reads = state.reads.load(Relaxed);
+        self.timer = (!matches!(stage, Silence::None | Silence::Confirmed)).then(|| Box::pin(sleep(STAGE)));
+        // The next poll registers the timer.
+        cx.waker().wake_by_ref();
+    }
+}

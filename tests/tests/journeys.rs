@@ -27,6 +27,7 @@ mod journeys {
     mod cluster_failover;
     mod cluster_limits;
     mod cluster_memory;
+    mod cluster_readiness;
     mod cluster_trust;
     mod command_lists;
     mod compression;

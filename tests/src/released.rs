@@ -21,7 +21,7 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// The port of the service in the documents of formats 3 and 4.
+/// The port of the service in the documents of formats 3 to 5.
 pub const BILLING_PORT: u16 = 25744;
 
 /// The stored data of one format, and a folder for a node that uses it.
@@ -91,13 +91,26 @@ impl ReleasedData {
 
     /// Starts a node from the state directory of a pod. It reaches no API server, and its Gateways listen at this address.
     pub async fn start_pod_at(&self, seconds: u64, gateways: Ipv4Addr) -> Gateway {
+        let settings = format!(
+            "ingress = {{ listen = ['main'] }}\n\
+             gateway = {{ bind = '{gateways}:25784', service = {{ namespace = 'gateway', selector = {{ app = 'shoal' }}, type = 'ClusterIP' }} }}\n"
+        );
+        self.start_pod_with(seconds, &settings).await
+    }
+
+    /// Like `start_pod_at`, for a pod that serves only Ingresses and gives each host to one namespace.
+    pub async fn start_ingress_pod_at(&self, seconds: u64) -> Gateway {
+        self.start_pod_with(seconds, "ingress = { listen = ['main'], service = 'shoal.gateway', status = false }\nshared_hosts = false\n")
+            .await
+    }
+
+    async fn start_pod_with(&self, seconds: u64, settings: &str) -> Gateway {
         copy_folder(&self.source.join("pod"), &self.state_dir()).expect("a copy");
         fs::write(self.folder.path().join("pod.token"), "unused").expect("a file");
         let text = format!(
             "[node]\nstate_dir = {:?}\n[listen.main]\nbind = '127.0.0.1:0'\nserve = ['health']\n\
              [admin]\nbind = '127.0.0.1:0'\ntoken = {{ env = 'TOKEN' }}\n\
-             [kubernetes]\nserver = 'http://127.0.0.1:25798'\ntoken = 'pod.token'\ningress = {{ listen = ['main'] }}\n\
-             gateway = {{ bind = '{gateways}:25784', service = {{ namespace = 'gateway', selector = {{ app = 'shoal' }}, type = 'ClusterIP' }} }}\n",
+             [kubernetes]\nserver = 'http://127.0.0.1:25798'\ntoken = 'pod.token'\n{settings}",
             self.state_dir()
         );
         self.start(&text, UNIX_EPOCH + Duration::from_secs(seconds)).await

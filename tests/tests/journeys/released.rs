@@ -2,6 +2,7 @@
 
 mod format_3;
 mod format_4;
+mod format_5;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use shoal_tests::{Answer, Gateway, ask, released::ReleasedData, request};

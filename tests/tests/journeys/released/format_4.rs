@@ -128,26 +128,26 @@ impl Stored {
     }
 }
 
-fn text(value: &Value) -> &str {
+pub(super) fn text(value: &Value) -> &str {
     value.as_str().expect("text")
 }
 
-fn list(value: &Value) -> &Vec<Value> {
+pub(super) fn list(value: &Value) -> &Vec<Value> {
     value.as_array().expect("a list")
 }
 
-async fn call(address: SocketAddr, line: &str, fields: &[&str], body: &str) -> Answer {
+pub(super) async fn call(address: SocketAddr, line: &str, fields: &[&str], body: &str) -> Answer {
     let length = format!("content-length: {}", body.len());
     let own = if body.is_empty() { Vec::new() } else { vec![&*length, "content-type: application/json"] };
     ask(address, request(line, &[&own, fields].concat(), body).replace("shop.test", HOST)).await
 }
 
-async fn admin(node: &Gateway, path: &str) -> Value {
+pub(super) async fn admin(node: &Gateway, path: &str) -> Value {
     let head = format!("GET {path} HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {}\r\n\r\n", node.admin(), node.admin_token());
     ask(node.admin(), head).await.json()
 }
 
-async fn command_json(node: &Gateway, line: &str) -> Value {
+pub(super) async fn command_json(node: &Gateway, line: &str) -> Value {
     // A report of usage that has gaps ends with 1.
     serde_json::from_str(&ReleasedData::command(node, &format!("{line} -o json"), &[0, 1, 7]).await).expect("JSON")
 }

@@ -30,7 +30,7 @@ impl Release {
 
     /// The release before this one, which `.ci/run released` has built from the history. `None` if it has not.
     pub fn previous() -> Option<Self> {
-        Self::at(beside_build("released-4e6c157f/shoal"), "the previous release, which `bash .ci/run released` builds")
+        Self::at(beside_build("released-6362f68b/shoal"), "the previous release, which `bash .ci/run released` builds")
     }
 
     /// The last release without configuration documents, which `.ci/run released` builds. `None` if it has not been built.

@@ -4,7 +4,7 @@
 
 use super::saying;
 use shoal_tests::{
-    get,
+    Origin, get,
     processes::{ProcessNode, Release, is_ready},
     wait::eventually,
 };
@@ -131,7 +131,33 @@ async fn members_of_this_release_and_of_the_previous_one_try_and_serve_each_othe
         says(&nodes[1], &shoal, "apply all", 0, &["served by a, b"]).await;
         until_says(&nodes[0], &body).await;
     }
-    says(&nodes[0], &shoal, "apply all", 1, &["cannot take a directory as one change"]).await;
+    super::folders::write_folder(folder.path(), &[("a", &saying("a", "by old")), ("b", &saying("b", "by old"))]);
+    says(&nodes[0], &shoal, "apply all", 0, &["served by"]).await;
+    until_says(&nodes[1], "by old").await;
+}
+
+#[tokio::test]
+async fn a_directory_is_not_applied_at_a_node_that_takes_only_single_documents() {
+    // Answers as a node of 0.3.0 does.
+    let earlier = Origin::start(|exchange| {
+        Box::pin(async move {
+            let (status, body) = if exchange.body().await?.is_empty() {
+                ("200 OK", r#"{"items": []}"#)
+            } else {
+                ("404 Not Found", r#"{"code": "E9008", "title": "there is no such page"}"#)
+            };
+            exchange.answer(status, "content-type: application/json\r\n", body).await
+        })
+    })
+    .await;
+    let folder = tempfile::tempdir().expect("a folder");
+    super::folders::write_folder(folder.path(), &[("a", &saying("a", "1")), ("b", &saying("b", "1"))]);
+    let all = folder.path().join("all").display().to_string();
+    let admin = earlier.url();
+    let environment = [("SHOAL_ADMIN", &*admin), ("SHOAL_TOKEN", "any")];
+    let Some(output) = shoal_tests::peers::shoal(&["apply", &all], &environment, "").await else { return };
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && said.contains("cannot take a directory as one change"), "{said}");
 }
 
 #[tokio::test]
@@ -215,7 +241,7 @@ async fn an_exported_folder_gives_another_cluster_the_same_documents() {
     let other = tempfile::tempdir().expect("a folder");
     let node = founder(&shoal, one.path(), 112).await;
     let second = founder(&shoal, other.path(), 113).await;
-    let origin = shoal_tests::Origin::saying("200 OK", "shop").await;
+    let origin = Origin::saying("200 OK", "shop").await;
     let apply = async |name: &str, text: String| {
         fs::write(one.path().join("next.toml"), text).expect("a file");
         says(&node, &shoal, &format!("apply next.toml --now --name {name}"), 0, &[]).await;

@@ -1,5 +1,6 @@
 """Imports and creates API keys as an operator does, and remembers which of them the cluster has confirmed."""
 
+import itertools
 import json
 import random
 import secrets
@@ -11,6 +12,9 @@ from dataclasses import dataclass
 from pods import Pod, status_of
 from programs import CommandError, in_parallel, wait_until
 from traffic import connect
+
+# A refusal is slow in a distant cluster, so trying thousands of lost keys would take many minutes.
+REFUSALS_MAX = 30
 
 
 @dataclass(frozen=True)
@@ -68,7 +72,8 @@ class ApiKeys:
         return {"x-api-key": random.choice(random.choice([self.imported, created, created[-3:]]) or self.imported)}
 
     def refused_by(self, pod: Pod) -> set[str]:
-        """Tries every confirmed key."""
+        """Tries every confirmed key, but stops after `REFUSALS_MAX` refusals."""
         keys = self.imported + [key.secret for key in self.created]
         with closing(connect(pod)) as connection:
-            return {key for key in keys if status_of(connection, "GET", "/key", {"x-api-key": key}) != 200}
+            refused = (key for key in keys if status_of(connection, "GET", "/key", {"x-api-key": key}) != 200)
+            return set(itertools.islice(refused, REFUSALS_MAX))

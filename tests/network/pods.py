@@ -63,7 +63,7 @@ class Pod:
         return run([*self.host.enter, self.programs.shoal, *arguments], variables=self.variables)
 
     def members_alive(self) -> set[str]:
-        return {member["name"] for member in json.loads(self.shoal("members", "-o", "json"))["items"] if member["seen"] == "alive"}
+        return {member["name"] for member in json.loads(self.shoal("members", "-o", "json")) if member["seen"] == "alive"}
 
     def terminate(self) -> None:
         """Sends SIGTERM, and returns while the pod drains. The check fails if that takes longer than the chart allows."""

@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from api_keys import ApiKeys
+from api_keys import REFUSALS_MAX, ApiKeys
 from pods import Pod
 from programs import in_parallel
 from traffic import Caller
@@ -49,15 +49,14 @@ def print_errors(caller: Caller, begun: float) -> None:
 def judge_keys(keys: ApiKeys, pods: list[Pod]) -> list[str]:
     refused = in_parallel(keys.refused_by, pods)
     somewhere, everywhere = set.union(*refused), set.intersection(*refused)
-    print(
-        f"keys: {len(keys.imported)} imported, {len(keys.created)} created and confirmed, {len(keys.unconfirmed)} not confirmed; "
-        f"{len(somewhere)} are missing at some pod, {len(everywhere)} of them at all {len(pods)}"
-    )
+    at_least = "at least " if REFUSALS_MAX in map(len, refused) else ""
+    missing = f"{at_least}{len(somewhere)} keys are missing at some pod, and {at_least}{len(everywhere)} at all {len(pods)}"
+    print(f"{len(keys.imported)} keys imported, {len(keys.created)} created and confirmed, {len(keys.unconfirmed)} not confirmed; {missing}")
     for reason in keys.unconfirmed[:5]:
         print(f"    not confirmed at {' '.join(reason.split())}")
     failures = []
     if somewhere:
-        failures.append(f"{len(everywhere)} keys are lost, and {len(somewhere - everywhere)} more are missing at some pods")
+        failures.append(missing)
     if len(keys.created) < CREATED_KEYS_MIN:
         failures.append(f"only {len(keys.created)} keys were confirmed during the rollouts")
     return failures

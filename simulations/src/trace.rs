@@ -7,7 +7,7 @@ use crate::shim;
 use cluster::lock;
 use fnv::FnvHasher;
 use std::{
-    fmt::{Display, Write as _},
+    fmt::{self, Display, Write as _},
     hash::Hasher,
     io::{self, Write as _},
     sync::{Arc, Mutex, MutexGuard},
@@ -23,6 +23,7 @@ pub(crate) const PLAN: &str = "plan";
 pub(crate) struct Trace {
     text: Arc<Mutex<String>>,
     with_stderr: bool,
+    is_off: bool,
 }
 
 impl Trace {
@@ -31,7 +32,15 @@ impl Trace {
         Self { with_stderr: true, ..Self::default() }
     }
 
+    /// Drops all lines without formatting them.
+    pub(crate) fn off() -> Self {
+        Self { is_off: true, ..Self::default() }
+    }
+
     pub(crate) fn line(&self, host: &str, event: impl Display) {
+        if self.is_off {
+            return;
+        }
         let micros = shim::elapsed().as_micros();
         let line = format!("{:>7}.{:03} {host:<8} {event}", micros / 1_000, micros % 1_000);
         writeln!(self.text(), "{line}").expect("writing to a string cannot fail");
@@ -58,6 +67,15 @@ impl Trace {
     /// Locks the text of the trace. It is still valid if a panicking task has poisoned the lock.
     fn text(&self) -> MutexGuard<'_, String> {
         lock(&self.text)
+    }
+}
+
+/// Shows bytes as their length and their hash, which is computed only if the line is written.
+pub(crate) struct Hashed<'a>(pub(crate) &'a [u8]);
+
+impl Display for Hashed<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {:016x}", self.0.len(), content_hash(self.0))
     }
 }
 

@@ -8,7 +8,7 @@ mod disk;
 use crate::{
     rng::SeededRng,
     shim,
-    trace::{Trace, content_hash},
+    trace::{Hashed, Trace},
 };
 use cluster::{
     BoxFuture, BoxStream, Disk, Listener, World,
@@ -357,7 +357,7 @@ impl AsyncRead for SimStream {
             Ok(()) if buffer.filled().len() == before => self.trace("read the end"),
             Ok(()) => {
                 let bytes = &buffer.filled()[before..];
-                self.trace(format_args!("read {} {:016x}", bytes.len(), content_hash(bytes)));
+                self.trace(format_args!("read {}", Hashed(bytes)));
             }
             Err(error) => self.trace(format_args!("cannot read: {}", error.kind())),
         }
@@ -373,7 +373,7 @@ impl AsyncWrite for SimStream {
         let bytes = &bytes[..bytes.len().min(self.host_state.write_max)];
         let result = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
         match &result {
-            Ok(written) => self.trace(format_args!("wrote {written} {:016x}", content_hash(&bytes[..*written]))),
+            Ok(written) => self.trace(format_args!("wrote {}", Hashed(&bytes[..*written]))),
             Err(error) => self.trace(format_args!("cannot write: {}", error.kind())),
         }
         Poll::Ready(result)

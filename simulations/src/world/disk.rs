@@ -3,7 +3,7 @@
 use crate::{
     rng::SeededRng,
     shim,
-    trace::{Trace, content_hash},
+    trace::{Hashed, Trace},
 };
 use cluster::{Disk, DiskFile, FileStamp, lock};
 use std::{
@@ -185,7 +185,7 @@ impl MemoryDisk {
     }
 
     fn trace(&self, path: &Path, done: &str, content: &[u8]) {
-        self.trace.line(self.host, format_args!("{} {done} {} {:016x}", path.display(), content.len(), content_hash(content)));
+        self.trace.line(self.host, format_args!("{} {done} {}", path.display(), Hashed(content)));
     }
 }
 
@@ -380,9 +380,7 @@ impl DiskFile for MemoryFile {
                 file.unsynced = None;
             }
             file.modified = shim::wall();
-            let length = file.content.len();
-            let hash = content_hash(&file.content);
-            self.trace.line(self.host, format_args!("{} synced {length} {hash:016x}", self.path.display()));
+            self.trace.line(self.host, format_args!("{} synced {}", self.path.display(), Hashed(&file.content)));
             Ok(())
         })
     }

@@ -4,12 +4,10 @@
 //! If two runs differ inside the node, the traces therefore differ as soon as the difference has an effect.
 
 mod disk;
+mod pacing;
+mod stream;
 
-use crate::{
-    rng::SeededRng,
-    shim,
-    trace::{Hashed, Trace},
-};
+use crate::{rng::SeededRng, shim, trace::Trace};
 use cluster::{
     BoxFuture, BoxStream, Disk, Listener, World,
     dns::{DnsNotFound, DnsQuery, DnsRecord, DnsRecordType, DnsResponse},
@@ -19,7 +17,7 @@ use config::ConfigSource;
 use disk::MemoryDisk;
 pub(crate) use disk::{DiskFault, DiskFiles};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::Display,
     future::Future,
     io,
@@ -33,10 +31,8 @@ use std::{
     task::{Context, Poll, ready},
     time::{Duration, Instant, SystemTime},
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::sleep,
-};
+use stream::SimStream;
+use tokio::time::sleep;
 use turmoil::net::{TcpListener, TcpStream};
 
 /// Host names with their addresses.
@@ -64,6 +60,10 @@ struct HostState {
     ahead: AtomicI64,
     /// Most bytes that a connection accepts in one write.
     write_max: usize,
+    /// The hosts that do not answer this one's attempts to connect.
+    blocked: Mutex<BTreeSet<IpAddr>>,
+    /// The bytes per second that each connection carries to a host. Hosts that are not listed have no limit.
+    bandwidths: Mutex<BTreeMap<IpAddr, u32>>,
     connections: AtomicU64,
     open: AtomicUsize,
     /// Open connections that this host has made, by their number: the address that it dialed, and when.
@@ -83,6 +83,8 @@ impl SimWorld {
             neighbours: BTreeMap::new(),
             replacements: BTreeMap::new(),
             ahead: AtomicI64::new(0),
+            blocked: Mutex::default(),
+            bandwidths: Mutex::default(),
             connections: AtomicU64::new(0),
             open: AtomicUsize::new(0),
             dialed: Mutex::default(),
@@ -137,6 +139,16 @@ impl SimWorld {
         *lock(&self.0.names) = names;
     }
 
+    /// Drops this host's attempts to connect to these hosts, as a firewall does. Open connections and the other direction still work.
+    pub(crate) fn set_blocked(&self, hosts: BTreeSet<IpAddr>) {
+        *lock(&self.0.blocked) = hosts;
+    }
+
+    /// Limits what each connection carries from this host to another one, in bytes per second.
+    pub(crate) fn set_bandwidth(&self, to: IpAddr, bandwidth: u32) {
+        lock(&self.0.bandwidths).insert(to, bandwidth);
+    }
+
     /// Sets the error of the wall clock.
     pub(crate) fn set_clock(&self, ahead_micros: i64) {
         self.0.ahead.store(ahead_micros, Relaxed);
@@ -172,7 +184,7 @@ impl HostState {
         if let Some(address) = dialed {
             self.dialed().insert(number, (address, shim::elapsed()));
         }
-        Box::new(SimStream { stream, number, host_state: Arc::clone(self) })
+        Box::new(SimStream::new(stream, number, Arc::clone(self)))
     }
 
     fn lookup(&self, question: &DnsQuery) -> DnsResponse {
@@ -225,7 +237,7 @@ impl World for SimWorld {
             self.0.trace(format_args!("connects to {address}"));
             let host = self.0.neighbours.get(&address.ip()).copied().unwrap_or(address.ip());
             let behind = self.0.replacements.get(&address).copied().unwrap_or(SocketAddr::new(host, address.port()));
-            match connect(behind).await {
+            match connect(behind, &self.0.blocked).await {
                 Ok(stream) => Ok(self.0.wrap_stream(stream, Some(address), format_args!("connected to {address}"))),
                 Err(error) => {
                     self.0.trace(format_args!("cannot connect to {address}: {}", error.kind()));
@@ -288,11 +300,13 @@ const SYN_AGAIN: Duration = Duration::from_secs(1);
 
 /// Retries while the path is cut, like TCP. turmoil refuses a connection at once in that case, where a real caller
 /// would get no answer. A refusal that took no time cannot have come from the other host.
-async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+async fn connect(address: SocketAddr, blocked: &Mutex<BTreeSet<IpAddr>>) -> io::Result<TcpStream> {
     let mut again = SYN_AGAIN;
     for _ in 0..=SYN_RETRIES {
         let asked = shim::elapsed();
-        match TcpStream::connect(address).await {
+        let is_blocked = lock(blocked).contains(&address.ip());
+        let attempt = if is_blocked { Err(io::ErrorKind::ConnectionRefused.into()) } else { TcpStream::connect(address).await };
+        match attempt {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && shim::elapsed() == asked => sleep(again).await,
             answered => return answered,
         }
@@ -332,68 +346,5 @@ impl Drop for SimListener {
     fn drop(&mut self) {
         self.host_state.listening.fetch_sub(1, Relaxed);
         self.host_state.trace(format_args!("no longer listens on {}", self.address));
-    }
-}
-
-struct SimStream {
-    stream: TcpStream,
-    number: u64,
-    host_state: Arc<HostState>,
-}
-
-impl SimStream {
-    fn trace(&self, event: impl Display) {
-        self.host_state.trace(format_args!("#{} {event}", self.number));
-    }
-}
-
-impl AsyncRead for SimStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let room = buffer.remaining();
-        let result = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer));
-        match &result {
-            Ok(()) if room == 0 => {}
-            Ok(()) if buffer.filled().len() == before => self.trace("read the end"),
-            Ok(()) => {
-                let bytes = &buffer.filled()[before..];
-                self.trace(format_args!("read {}", Hashed(bytes)));
-            }
-            Err(error) => self.trace(format_args!("cannot read: {}", error.kind())),
-        }
-        Poll::Ready(result)
-    }
-}
-
-impl AsyncWrite for SimStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.host_state.disk.has_crashed() {
-            return Poll::Pending;
-        }
-        let bytes = &bytes[..bytes.len().min(self.host_state.write_max)];
-        let result = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
-        match &result {
-            Ok(written) => self.trace(format_args!("wrote {}", Hashed(&bytes[..*written]))),
-            Err(error) => self.trace(format_args!("cannot write: {}", error.kind())),
-        }
-        Poll::Ready(result)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let result = ready!(Pin::new(&mut self.stream).poll_shutdown(cx));
-        self.trace("ended writing");
-        Poll::Ready(result)
-    }
-}
-
-impl Drop for SimStream {
-    fn drop(&mut self) {
-        self.host_state.open.fetch_sub(1, Relaxed);
-        self.host_state.dialed().remove(&self.number);
-        self.trace("closed");
     }
 }

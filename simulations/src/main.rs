@@ -63,6 +63,8 @@ enum SimCommand {
     Acme(OneSeedArgs),
     /// Run five nodes that count a known load, through a cut, restarts, new pods and a kill
     Usage(OneSeedArgs),
+    /// Run nodes that are replaced or die, with broken links, connections in one direction and slow lines
+    Churn(OneSeedArgs),
     /// Run three to five nodes whose operators change documents during cuts and kills
     Documents(OneSeedArgs),
     /// Run three nodes with a change that crashes them, at load or five minutes later
@@ -285,6 +287,7 @@ fn main() -> ExitCode {
         SimCommand::Queue(one) => run_and_print(&one, scenarios::queue),
         SimCommand::Acme(one) => run_and_print(&one, scenarios::acme),
         SimCommand::Usage(one) => run_and_print(&one, scenarios::usage),
+        SimCommand::Churn(one) => run_and_print(&one, scenarios::churn),
         SimCommand::Concurrent(one) => run_and_print(&one, scenarios::concurrent),
         SimCommand::Documents(one) => {
             let without = one.without.clone();

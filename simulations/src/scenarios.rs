@@ -2,6 +2,7 @@
 
 mod acme;
 mod cache;
+mod churn;
 mod client;
 mod cluster;
 mod concurrent;
@@ -62,6 +63,8 @@ pub(crate) enum Scenario {
     Acme,
     /// Five nodes that count a known load, through a cut, restarts, new pods and a kill.
     Usage,
+    /// Nodes that come and go, on networks that work only in part.
+    Churn,
     /// One to three nodes with random features, callers and operators.
     Mixed,
     /// 24 members in three regions with gossip only.
@@ -91,6 +94,7 @@ impl Scenario {
             Self::Queue,
             Self::Acme,
             Self::Usage,
+            Self::Churn,
             Self::Mixed,
             Self::Membership,
             Self::Overload,
@@ -114,6 +118,7 @@ impl Scenario {
             Self::Queue => "queue",
             Self::Acme => "acme",
             Self::Usage => "usage",
+            Self::Churn => "churn",
             Self::Mixed => "mixed",
             Self::Membership => "membership",
             Self::Overload => "overload",
@@ -163,6 +168,7 @@ impl Scenario {
                 | Self::Queue
                 | Self::Acme
                 | Self::Usage
+                | Self::Churn
                 | Self::Mixed
                 | Self::Membership
                 | Self::Overload
@@ -265,6 +271,11 @@ pub(crate) fn acme(seed: u64) -> RunResult {
 /// Runs a known load whose usage is reported. Only the invariants of this scenario apply.
 pub(crate) fn usage(seed: u64) -> RunResult {
     run_without_panics(|trace, history| usage::run(seed, trace, history))
+}
+
+/// Runs rollouts, deaths and partial faults of the network. Only the invariants of this scenario apply.
+pub(crate) fn churn(seed: u64) -> RunResult {
+    run_without_panics(|trace, _| churn::run(seed, trace))
 }
 
 /// Runs random features together. Only the invariants of this scenario apply.

@@ -73,7 +73,7 @@ fn main() {
     // Has as many keys as possible counted together. The messages are dropped.
     for _ in 0..10 {
         for shard_sync in shards.iter_mut() {
-            shard_sync.collect_messages(&limiter, || 0.5, Instant::now());
+            shard_sync.collect_messages(&limiter, || 0.5, |_| true, Instant::now());
         }
         for key in by_zipf.iter() {
             decide(&limiter, &policy, *key, Instant::now());
@@ -132,7 +132,7 @@ fn invented(epoch: Instant, keys: u32) {
         newcomers += (0..10).filter(|caller| !decide(&limiter, &policy, CALLERS + first + caller, now)).count();
         granted += (first..keys.min(first + 25_000)).filter(|key| decide(&limiter, &logins, *key, now)).count();
         for shard_sync in shards.iter_mut() {
-            shard_sync.collect_messages(&limiter, || 0.5, now);
+            shard_sync.collect_messages(&limiter, || 0.5, |_| true, now);
         }
     }
     let grown = (resident_bytes() - before) >> 20;

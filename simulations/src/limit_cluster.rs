@@ -376,7 +376,7 @@ impl LimitCluster {
                 continue;
             }
             let rng = &mut self.rng;
-            let messages = node.sync.collect_messages(&node.limiter, || fraction(rng.draw()), now);
+            let messages = node.sync.collect_messages(&node.limiter, || fraction(rng.draw()), |_| true, now);
             for (to, message) in messages {
                 self.send(InFlightMessage { from: at, to: number(&to), message });
             }

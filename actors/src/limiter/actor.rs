@@ -60,6 +60,9 @@ pub trait ClusterHandle: Send + Sync + 'static {
     /// Whether this node has a link to any other.
     fn is_linked(&self) -> bool;
 
+    /// Whether this node has a link to the member on which something has arrived recently.
+    fn has_link_to(&self, member: &str) -> bool;
+
     /// Sends a message to the member `to` if it is reachable. Never waits, and may lose the message.
     fn send_message(&self, to: &Arc<str>, message: LimitMessage);
 }
@@ -203,7 +206,8 @@ impl ShardActor {
         shard_sync.update_view(&self.limiter, &cluster.view(), context.now());
         shard_sync.set_linked(cluster.is_linked());
         shard_sync.set_missed(cluster.missed_nodes());
-        for (to, message) in shard_sync.collect_messages(&self.limiter, || fraction(context.random_u64()), context.now()) {
+        let has_link = |member: &str| cluster.has_link_to(member);
+        for (to, message) in shard_sync.collect_messages(&self.limiter, || fraction(context.random_u64()), has_link, context.now()) {
             cluster.send_message(&to, message);
         }
     }

@@ -196,7 +196,7 @@ impl ShardSync {
                         });
                     }
                 }
-                ItemBody::LeaseGrant(grant) if in_own_region && self.owners.owner_in_region(limit_key.key) == *from => {
+                ItemBody::LeaseGrant(grant) if in_own_region && self.may_grant(from, limit_key, now) => {
                     self.reporter.apply_grant(limiter, limit_key, stamp, *grant, begin(), now);
                 }
                 ItemBody::LevelHint(level) if in_own_region && self.owners.owner_in_region(limit_key.key) == *from => {
@@ -222,8 +222,20 @@ impl ShardSync {
         }
     }
 
-    /// Runs the shard's due work on shared limits, and returns the messages to send to other members.
-    pub fn collect_messages(&mut self, limiter: &Limiter, mut begin: impl FnMut() -> f32, now: Instant) -> OutgoingMessages {
+    fn may_grant(&mut self, member: &Arc<str>, key: LimitKey, now: Instant) -> bool {
+        self.owners.owner_in_region(key.key) == *member
+            || self.reporter.is_orphaned(key, now) && self.owners.successor_in_region(key.key) == *member
+    }
+
+    /// Runs the shard's due work on shared limits, and returns the messages to send to other members. `has_link` says whether the link to a
+    /// member works.
+    pub fn collect_messages(
+        &mut self,
+        limiter: &Limiter,
+        mut begin: impl FnMut() -> f32,
+        has_link: impl Fn(&str) -> bool,
+        now: Instant,
+    ) -> OutgoingMessages {
         if self.number > u32::MAX / 2 {
             (self.incarnation, self.number) = (self.incarnation + 1, 0);
         }
@@ -253,7 +265,10 @@ impl ShardSync {
         let reports = self.reporter.collect_reports(limiter, rates, alone_share, now);
         self.is_crowded = reports.len() > REPORTS_MANY;
         for report in reports {
-            let owner = self.owners.owner_in_region(report.key.key);
+            let mut owner = self.owners.owner_in_region(report.key.key);
+            if owner != own_name && self.reporter.is_orphaned(report.key, now) && !has_link(&owner) {
+                owner = self.owners.successor_in_region(report.key.key);
+            }
             let item = self.new_item(report.key, ItemBody::UsageReport(report.terms.to_message(), report.report));
             if owner == own_name {
                 let stamp = ItemStamp { sender: number, incarnation: self.incarnation, number: item.header.number };

@@ -43,6 +43,14 @@ const CALM_INTERVAL: Duration = Duration::from_millis(500);
 /// shorter: their requests together stay too rare for the limit to be divided into per-node leases.
 const SINGLE_WITHIN_MAX: Duration = Duration::from_secs(5);
 
+/// A key whose first reports have had no answer for this long may have an owner that has just died. Until gossip has noticed that, which
+/// takes at most `ORPHANED_FOR`, the key would get only one node's share of its limit.
+const ORPHANED_AFTER: Duration = Duration::from_millis(300);
+const ORPHANED_FOR: Duration = Duration::from_secs(10);
+
+/// How long the owner takes to learn that a key's demand has moved from another node to this one.
+const DEMAND_KNOWN_AFTER: Duration = Duration::from_secs(2);
+
 /// The most rate limit keys of one shard that are tracked for usage reports at the same time. Further keys are limited by their local
 /// buckets alone.
 const WATCHED_MAX: usize = 1_024;
@@ -77,6 +85,7 @@ struct WatchedKey {
     /// The last reply of the node that owns the rate limit key: when it arrived, its sender and sequence number, and the bucket fill level
     /// in it.
     last_grant: Option<(Instant, ItemStamp, f32)>,
+    is_orphaned: bool,
     due: Instant,
 }
 
@@ -94,6 +103,11 @@ impl UsageReporter {
     /// Counts the rate limit keys whose owning node has not answered usage reports for [`REPORT_TIMEOUT`].
     pub(super) fn unanswered_keys(&self, now: Instant) -> usize {
         self.keys.values().filter(|watch| watch.is_unanswered(now)).count()
+    }
+
+    /// Whether the key has only just begun to be reported, and its owner did not answer.
+    pub(super) fn is_orphaned(&self, key: LimitKey, now: Instant) -> bool {
+        self.keys.get(&KeyHash::from_limit_key(key)).is_some_and(|watch| watch.is_orphaned && now < watch.watched_since + ORPHANED_FOR)
     }
 
     /// Returns when the usage of a rate limit key has to be checked next, unless a request triggers a report earlier.
@@ -220,6 +234,7 @@ impl UsageReporter {
             last_report: None,
             watched_since: now,
             last_grant: None,
+            is_orphaned: false,
             due: now,
         };
         self.keys.insert(key, watch);
@@ -263,6 +278,7 @@ impl UsageReporter {
         let was_requested = cell.is_report_due();
         cell.clear_flags(REPORT_DUE);
 
+        watch.is_orphaned |= watch.has_lost_owner_early(now);
         if watch.is_unanswered(now) {
             watch.limit_without_owner(cell, &limit, alone, ticks);
         }
@@ -334,6 +350,16 @@ impl UsageReporter {
 }
 
 impl WatchedKey {
+    /// Whether the owner has stopped answering before it has fitted a lease to the key's demand at this node.
+    fn has_lost_owner_early(&self, now: Instant) -> bool {
+        match self.last_grant {
+            None => now >= self.watched_since + ORPHANED_AFTER,
+            Some((granted_at, ..)) => {
+                granted_at < self.watched_since + DEMAND_KNOWN_AFTER && now >= granted_at + CALM_INTERVAL + ORPHANED_AFTER
+            }
+        }
+    }
+
     fn is_unanswered(&self, now: Instant) -> bool {
         self.last_report.is_some() && now >= self.last_grant.map_or(self.watched_since, |(granted_at, ..)| granted_at) + REPORT_TIMEOUT
     }

@@ -224,6 +224,13 @@ impl KeyOwners {
         self.owner_in(&region, key).unwrap_or_else(|| Arc::clone(&self.own_name))
     }
 
+    /// Returns the member that takes the key over in this node's region if its owner is lost.
+    pub fn successor_in_region(&mut self, key: u64) -> Arc<str> {
+        let owner = self.owner_in_region(key);
+        let others: Vec<&Arc<str>> = self.nodes_in_region().filter(|name| **name != owner).collect();
+        placement::owner(placement::hash_slot(key), others.iter().map(|name| &***name)).map_or(owner, |at| Arc::clone(others[at]))
+    }
+
     /// Returns the owner of the key in the whole cluster, and whether it is in another region. It is the best of the
     /// regional owners, which is the same node that rendezvous hashing over all members would choose.
     pub fn owner_in_cluster(&mut self, key: u64) -> (Arc<str>, bool) {

@@ -133,7 +133,7 @@ impl Scene {
                 if !*up || shard_sync.due(limiter).is_none_or(|due| due > self.now) {
                     continue;
                 }
-                let messages: OutgoingMessages = shard_sync.collect_messages(limiter, || 0.5, self.now);
+                let messages: OutgoingMessages = shard_sync.collect_messages(limiter, || 0.5, |_| true, self.now);
                 for (to, message) in messages {
                     let to = (0..self.nodes.len()).find(|at| *to == *name(*at)).expect("there are no other nodes");
                     self.messages_sent += 1;

@@ -298,3 +298,26 @@ fn a_lease_survives_a_sweep() {
     }
     assert_eq!(scene.send_requests(10), 0);
 }
+
+#[test]
+fn a_key_is_orphaned_for_ten_seconds_if_its_owner_falls_silent_at_the_beginning() {
+    for (answered_steps, is_early) in [(0, true), (5, true), (30, false)] {
+        let mut scene = Scene::new();
+        let is_reported = (0..100).any(|_| {
+            scene.send_requests(5);
+            !scene.run_for(100).is_empty()
+        });
+        assert!(is_reported);
+        for step in 0..110 {
+            scene.send_requests(5);
+            scene.run_for(100);
+            if step < answered_steps {
+                scene.receive_grant(level(45.0, 5 * step + 5));
+            }
+            if [1, 20, 95, 105].contains(&step) {
+                let expected = is_early && (20..=95).contains(&step);
+                assert_eq!(scene.reporter.is_orphaned(scene.limit_key(), scene.now), expected, "{step}");
+            }
+        }
+    }
+}

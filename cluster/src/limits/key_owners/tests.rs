@@ -252,3 +252,14 @@ fn all_members_choose_the_same_three_holders_of_a_quota_in_at_least_two_zones() 
         assert!(here.iter().all(|names| names.len() == 3 && ["e", "x"].iter().all(|zone| names.iter().any(|name| name.starts_with(zone)))));
     }
 }
+
+#[test]
+fn the_successor_of_a_key_is_its_owner_once_the_owner_is_gone() {
+    let now = Instant::now();
+    let (mut before, mut after) = (key_owners(), key_owners());
+    before.apply_view(&view(1, "eu/e1 eu/e2 eu/e3 eu/e4", now), now);
+    after.apply_view(&view(1, "eu/e1 eu/e2 eu/e3 -eu/e4", now), now);
+    for key in (0..1_024_u64).map(|slot| slot << 54) {
+        assert_eq!(before.successor_in_region(key) == after.owner_in_region(key), &*before.owner_in_region(key) == "e4");
+    }
+}

@@ -98,7 +98,7 @@ fn read_limit_messages(input: &[u8]) -> ReadResult {
             for (granted, (policy, key)) in granted.iter_mut().zip(&limits) {
                 *granted += u64::from(limiter.admit(&[LimitCheck { policy, key: *key, cost: 1 }], now).is_granted());
             }
-            sync.collect_messages(&limiter, || 0.5, now)
+            sync.collect_messages(&limiter, || 0.5, |_| true, now)
         });
         messages.insert(from.into(), LimitMessage { items: answers, ..LimitMessage::default() });
         for (to, message) in messages {

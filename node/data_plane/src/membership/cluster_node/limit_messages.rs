@@ -57,6 +57,10 @@ impl ClusterHandle for ClusterNode {
         self.is_linked.load(Relaxed)
     }
 
+    fn has_link_to(&self, member: &str) -> bool {
+        self.peers.is_peer_alive(member)
+    }
+
     fn send_message(&self, to: &Arc<str>, message: LimitMessage) {
         self.send_limit_message(to, message);
     }

@@ -7,12 +7,31 @@ use crate::{
     limits::MissedNodes,
     member::{ClusterView, Member},
 };
-use std::{fmt, sync::Arc, time::Instant};
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// After a partition, a node counts as cut off until its records have matched those of its peers for this long. Revocations from another
+/// region may come through a neighbour that is still fetching them.
+const IN_SYNC_FOR: Duration = Duration::from_secs(3);
+
+/// The longest wait for that, because records that change all the time never match.
+const RECOVERY_MAX: Duration = Duration::from_secs(30);
+
+/// The current isolation of a node, or the last one while the node fetches what it has missed.
+#[derive(Default)]
+pub struct IsolationState {
+    isolation: Option<Isolation>,
+    /// When the isolation has ended, and since when the records have been in sync.
+    recovery: Option<(Instant, Instant)>,
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Isolation {
-    pub since: Instant,
-    pub from: Unreached,
+struct Isolation {
+    since: Instant,
+    from: Unreached,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,9 +45,35 @@ pub enum Unreached {
     All,
 }
 
+impl IsolationState {
+    pub fn update(&mut self, view: &ClusterView, missed: MissedNodes, is_in_sync: bool, now: Instant) {
+        if let Some(mut isolation) = Isolation::of(view, missed, self.isolation.as_ref(), now) {
+            // A node that is cut off again before it has caught up is as far behind as before.
+            if let Some(before) = self.isolation.as_ref().filter(|before| before.from == isolation.from) {
+                isolation.since = isolation.since.min(before.since);
+            }
+            *self = Self { isolation: Some(isolation), recovery: None };
+        } else if self.isolation.is_some() {
+            let (ended, in_sync_since) = self.recovery.get_or_insert((now, now));
+            if !is_in_sync {
+                *in_sync_since = now;
+            }
+            if now >= (*in_sync_since + IN_SYNC_FOR).min(*ended + RECOVERY_MAX) {
+                *self = Self::default();
+            }
+        }
+    }
+
+    /// Returns from which members this node may lack changes, and those of how long a time.
+    pub fn current(&self, now: Instant) -> Option<(&Unreached, Duration)> {
+        let until = self.recovery.map_or(now, |(ended, _)| ended);
+        self.isolation.as_ref().map(|isolation| (&isolation.from, until.saturating_duration_since(isolation.since)))
+    }
+}
+
 impl Isolation {
     /// Judges a view. `missed` counts the members of the node's previous run that it has not found, and `before` is the last result.
-    pub fn of(view: &ClusterView, missed: MissedNodes, before: Option<&Self>, now: Instant) -> Option<Self> {
+    fn of(view: &ClusterView, missed: MissedNodes, before: Option<&Self>, now: Instant) -> Option<Self> {
         let lost_region = |region: &Arc<str>| {
             let since = view.of_region(region).filter_map(Member::gone_since).max()?;
             (!view.of_region(region).any(Member::is_alive)).then(|| Self { since, from: Unreached::Region(Arc::clone(region)) })
@@ -66,7 +111,6 @@ impl fmt::Display for Unreached {
 mod tests {
     use super::*;
     use crate::member::MemberLiveness;
-    use std::time::Duration;
 
     /// The view of `a`. Members from `x` on are in another region, capitals are gone, and `D` is presumed dead.
     fn view(members: &str, now: Instant) -> ClusterView {
@@ -97,6 +141,23 @@ mod tests {
         ] {
             let isolation = Isolation::of(&view(members, now), MissedNodes { in_region, regions }, None, now);
             assert_eq!(isolation.map(|it| it.from.to_string()).unwrap_or_default(), expected, "{members}");
+        }
+    }
+
+    #[test]
+    fn a_node_stays_stale_until_it_has_fetched_what_it_missed() {
+        let start = Instant::now();
+        let mut state = IsolationState::default();
+        for (second, members, is_in_sync, expected) in [
+            (60, "a X", true, Some(60)),
+            (61, "a x", true, Some(61)),
+            (70, "a x", false, Some(61)),
+            (72, "a x", true, Some(61)),
+            (73, "a x", true, None),
+        ] {
+            let now = start + Duration::from_secs(second);
+            state.update(&view(members, start), MissedNodes::default(), is_in_sync, now);
+            assert_eq!(state.current(now).map(|(_, lasts)| lasts.as_secs()), expected, "{second}");
         }
     }
 

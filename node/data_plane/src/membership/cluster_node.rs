@@ -97,7 +97,7 @@ use cluster::{
     BoxFuture, BoxStream, FileStamp, Listener, World,
     exclusion::Exclusions,
     gossip::{self, Gossip, Membership},
-    isolation::Isolation,
+    isolation::IsolationState,
     join_token::JoinToken,
     keyring::Keyring,
     lock,
@@ -216,7 +216,7 @@ pub struct ClusterNode {
     exclusions: Mutex<Exclusions>,
     /// Whether an operator has made this node ready although the cluster refuses it.
     is_exclusion_overridden: AtomicBool,
-    isolation: Mutex<Option<Isolation>>,
+    isolation: Mutex<IsolationState>,
     /// How long `isolation` has lasted, in milliseconds, for requests to read.
     region_silence: AtomicU64,
     /// The metadata of the node's state file when it was last read, to detect changes by others.

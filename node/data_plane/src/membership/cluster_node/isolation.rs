@@ -2,7 +2,7 @@
 
 use super::ClusterNode;
 use crate::telemetry::problems::{FoundProblems, ProblemKind};
-use cluster::{gossip::Membership as _, isolation::Isolation, lock, member::REMEMBERED_FOR};
+use cluster::{gossip::Membership as _, lock, member::REMEMBERED_FOR};
 use config::{AuthMethod, format_duration};
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -16,19 +16,21 @@ impl ClusterNode {
     pub(super) fn update_isolation(&self) {
         let view = self.gossip.view();
         let missed = self.missed_members();
+        let is_in_sync = self.is_in_sync();
         let now = self.world.now();
         let mut isolation = lock(&self.isolation);
         // The members of the previous run are listed for a day. A node that has never reached one stays cut off after that.
         let is_still_alone = self.peers.counts().linked.load(Relaxed) == 0 && now >= self.known_at_start.1 + REMEMBERED_FOR;
         if !is_still_alone {
-            *isolation = Isolation::of(&view, missed, isolation.as_ref(), now);
+            isolation.update(&view, missed, is_in_sync, now);
         }
-        let lasts = isolation.as_ref().map_or(Duration::ZERO, |isolation| now.saturating_duration_since(isolation.since));
+        let lasts = isolation.current(now).map_or(Duration::ZERO, |(_, lasts)| lasts);
         self.region_silence.store(u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX), Relaxed);
     }
 
     pub(super) fn report_stale_keys(&self, found: &mut FoundProblems) {
-        let (Some(environment), Some(Isolation { from, .. })) = (self.environment(), lock(&self.isolation).clone()) else { return };
+        let isolation = lock(&self.isolation);
+        let (Some(environment), Some((from, _))) = (self.environment(), isolation.current(self.world.now())) else { return };
         for provider in environment.snapshot.load().gateway.providers.iter().filter(|provider| provider.method == AuthMethod::ApiKey) {
             if let Some(stale_ok) = provider.stale_ok.filter(|stale_ok| self.region_silence() > *stale_ok) {
                 let cause = format!(

@@ -186,6 +186,11 @@ impl ClusterNode {
         }
     }
 
+    /// Whether no peer is known to have records that this node has yet to fetch.
+    pub(super) fn is_in_sync(&self) -> bool {
+        self.record_sync.differing().is_idle()
+    }
+
     pub(super) fn has_records_of_all_peers(&self) -> bool {
         self.record_sync.differing().is_settled(self.world.now())
     }

@@ -30,6 +30,8 @@ const PEERS_MAX: usize = 1_024;
 pub struct Exclusions {
     refusals: BTreeMap<Arc<str>, RepeatedRefusal>,
     was_linked: bool,
+    /// Whether this node has given way since its last new link. It must not take over when the others are restarted.
+    has_given_way: bool,
 }
 
 struct RepeatedRefusal {
@@ -65,6 +67,12 @@ impl Exclusions {
     pub fn linked(&mut self, name: &str) {
         self.refusals.remove(name);
         self.was_linked = true;
+        self.has_given_way = false;
+    }
+
+    /// Describes the side of this node while it is ready.
+    pub fn side(&self, view: &ClusterView, has_links: bool) -> Side {
+        if self.has_given_way { Side { members: 1, oldest: u64::MAX } } else { side_of(view, has_links) }
     }
 
     pub fn expire(&mut self, now: Instant) {
@@ -76,8 +84,8 @@ impl Exclusions {
     }
 
     /// Returns the refusal because of which this node must not be ready, if there is one.
-    pub fn of_this_node(&self, view: &ClusterView, has_links: bool) -> Option<&LinkRefusal> {
-        let own = side_of(view, has_links);
+    pub fn of_this_node(&mut self, view: &ClusterView, has_links: bool) -> Option<&LinkRefusal> {
+        let own = self.side(view, has_links);
         // A peer cannot claim more members than this node has heard of.
         let known = view.members.values().filter_map(Member::gone_since).count().max(self.refusals.len());
         let gives_way = |name: &Arc<str>, refusal: &LinkRefusal| {
@@ -93,7 +101,9 @@ impl Exclusions {
             }
         };
         let mut counted = self.refusals.iter().filter(|(_, refusal)| refusal.is_lasting() || !self.was_linked);
-        counted.find(|(name, refusal)| gives_way(name, &refusal.latest)).map(|(_, refusal)| &refusal.latest)
+        let found = counted.find(|(name, refusal)| gives_way(name, &refusal.latest));
+        self.has_given_way |= found.is_some();
+        found.map(|(_, refusal)| &refusal.latest)
     }
 
     /// Returns the nodes that run and get no changes from this one.
@@ -113,8 +123,8 @@ impl RepeatedRefusal {
     }
 }
 
-/// Describes the side of a node that is ready. Without links it is alone, whatever its view still says.
-pub fn side_of(view: &ClusterView, has_links: bool) -> Side {
+/// Without links a node is alone, whatever its view still says.
+fn side_of(view: &ClusterView, has_links: bool) -> Side {
     let members = || view.alive().filter(|member| has_links || member.name == view.me);
     let oldest = members().map(|member| member.generation).min().unwrap_or(u64::MAX);
     Side { members: u32::try_from(members().count().max(1)).unwrap_or(u32::MAX), oldest }

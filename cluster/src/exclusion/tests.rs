@@ -78,3 +78,14 @@ fn the_member_that_refuses_a_twin_names_it_and_stays_ready() {
     assert!(exclusions.of_this_node(&view, true).is_none());
     assert_eq!(exclusions.of_others(&view).iter().map(|node| (&*node.name, node.is_twin)).collect::<Vec<_>>(), [("b", true)]);
 }
+
+#[test]
+fn a_node_that_has_given_way_does_not_take_over_when_the_others_are_restarted() {
+    let (outdated, restarted) = (view("a", "bc"), view("c", "ab"));
+    let mut exclusions = Exclusions::default();
+    for side in [side_of(&view("cb", "a"), true), side_of(&restarted, false)] {
+        exclusions.refused(&refusal("c", Reason::Secrets, side), "a", Instant::now());
+        assert!(exclusions.of_this_node(&outdated, false).is_some());
+    }
+    assert!(!gives_way(&restarted, &refusal("a", Reason::Secrets, exclusions.side(&outdated, false)), &[0, 10]));
+}

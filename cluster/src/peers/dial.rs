@@ -318,7 +318,8 @@ async fn dial_once(inner: &Arc<PeersInner>, address: SocketAddr, expected: Optio
     let node = Arc::clone(&open.identity.node);
     if let Some(expected) = expected.filter(|expected| **expected != node) {
         let wrong = refusal(Reason::Name, format_args!("expected {expected} at this address and found {node}"));
-        return refused(inner, true, Some(node), address, &wrong);
+        // A node that has taken over the address of a dead member finds itself there, which is no second node of its name.
+        return refused(inner, true, (node != inner.me().node).then_some(node), address, &wrong);
     }
     if expected.is_none() && node != inner.me().node {
         lock(&inner.seed_nodes).insert(address, Arc::clone(&node));

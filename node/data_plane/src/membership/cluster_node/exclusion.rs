@@ -2,18 +2,14 @@
 
 use super::ClusterNode;
 use crate::telemetry::problems::{FoundProblems, ProblemKind};
-use cluster::{
-    exclusion::{RefusedNode, side_of},
-    gossip::Membership as _,
-    lock,
-    peers::Side,
-};
+use cluster::{exclusion::RefusedNode, gossip::Membership as _, lock, peers::Side};
 use std::sync::atomic::Ordering::Relaxed;
 
 impl ClusterNode {
     pub(super) fn side(&self) -> Side {
         let is_ready = self.environment().is_some_and(|environment| environment.status.is_ready());
-        if is_ready { side_of(&self.gossip.view(), self.is_linked.load(Relaxed)) } else { Side::default() }
+        let view = self.gossip.view();
+        if is_ready { lock(&self.exclusions).side(&view, self.is_linked.load(Relaxed)) } else { Side::default() }
     }
 
     pub(super) fn update_exclusion(&self) {

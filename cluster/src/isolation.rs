@@ -41,8 +41,8 @@ pub enum Unreached {
         lost: usize,
         of: usize,
     },
-    /// The node has known other regions, and has reached no member since its start.
-    All,
+    /// A region of the node's previous run, which it has not reached since its start.
+    RememberedRegion,
 }
 
 impl IsolationState {
@@ -82,15 +82,15 @@ impl Isolation {
         if let Some(longest) = other_regions.filter_map(lost_region).min_by_key(|isolation| isolation.since) {
             return Some(longest);
         }
+        let since = before.map_or(now, |before| before.since);
+        if missed.regions > 0 {
+            return Some(Self { since, from: Unreached::RememberedRegion });
+        }
         // Lost neighbours that still run reach no other region either, and so know that they are the side that is cut off.
         if view.alive().any(|member| member.info.region != view.region) {
             return None;
         }
-        let since = before.map_or(now, |before| before.since);
         let live = view.live_in_region();
-        if live == 1 && missed.regions > 0 {
-            return Some(Self { since, from: Unreached::All });
-        }
         let lost = view.losses.reported.max(view.lost_neighbours().count() + missed.in_region);
         (lost >= live.max(2)).then_some(Self { since, from: Unreached::Neighbours { lost, of: lost + live } })
     }
@@ -101,7 +101,7 @@ impl fmt::Display for Unreached {
         match self {
             Self::Region(region) => write!(f, "region {region}"),
             Self::Neighbours { lost, of } => write!(f, "{lost} of the {of} members of its region"),
-            Self::All => f.write_str("any member"),
+            Self::RememberedRegion => f.write_str("a region that it knew before its start"),
         }
     }
 }
@@ -137,7 +137,7 @@ mod tests {
             ("a b E F", (0, 0), "2 of the 4 members of its region"),
             ("a b", (3, 0), "3 of the 5 members of its region"),
             ("a b c X", (0, 0), "region us"),
-            ("a", (0, 1), "any member"),
+            ("a b x", (0, 1), "a region that it knew before its start"),
         ] {
             let isolation = Isolation::of(&view(members, now), MissedNodes { in_region, regions }, None, now);
             assert_eq!(isolation.map(|it| it.from.to_string()).unwrap_or_default(), expected, "{members}");

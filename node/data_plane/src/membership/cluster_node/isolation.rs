@@ -2,9 +2,12 @@
 
 use super::ClusterNode;
 use crate::telemetry::problems::{FoundProblems, ProblemKind};
-use cluster::{gossip::Membership as _, lock, member::REMEMBERED_FOR};
+use cluster::{gossip::Membership as _, limits::MissedNodes, lock, member::REMEMBERED_FOR};
 use config::{AuthMethod, format_duration};
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+/// How long gossip may take to bring all members to a restarted node that has a link.
+const MEMBERS_FOUND_WITHIN: Duration = Duration::from_secs(10);
 
 impl ClusterNode {
     /// Returns for how long this node has been cut off from another region, or from half of its own. API keys that were revoked there
@@ -15,9 +18,10 @@ impl ClusterNode {
 
     pub(super) fn update_isolation(&self) {
         let view = self.gossip.view();
-        let missed = self.missed_members();
         let is_in_sync = self.is_in_sync();
         let now = self.world.now();
+        let is_meeting = self.is_linked.load(Relaxed) && now < self.known_at_start.1 + MEMBERS_FOUND_WITHIN;
+        let missed = if is_meeting { MissedNodes::default() } else { self.missed_members() };
         let mut isolation = lock(&self.isolation);
         // The members of the previous run are listed for a day. A node that has never reached one stays cut off after that.
         let is_still_alone = self.peers.counts().linked.load(Relaxed) == 0 && now >= self.known_at_start.1 + REMEMBERED_FOR;

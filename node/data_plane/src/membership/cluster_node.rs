@@ -60,6 +60,7 @@ mod suspect_endpoints;
 mod usage_peers;
 mod view_changes;
 
+pub use catch_up::needs_records;
 pub use start_error::ClusterStartError;
 
 use super::{

@@ -35,6 +35,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause between two searches, and what each linked peer adds to it, so that a large cluster gets no more requests than a small one.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 const SEARCH_INTERVAL_PER_PEER: Duration = Duration::from_millis(20);
+/// Replaces `SEARCH_INTERVAL` in a long wait. A new link still starts a search at once.
+const SEARCH_INTERVAL_LATE: Duration = Duration::from_secs(2);
 
 const LOGGED_AFTER: Duration = Duration::from_secs(5);
 const STORE_AGAIN_MAX: Duration = Duration::from_secs(5);
@@ -59,7 +61,7 @@ impl FirstSync {
 }
 
 /// Whether a node would answer callers wrongly without the records, such as API keys, ACME certificates and documents.
-fn needs_records(gateway: &GatewayConfig) -> bool {
+pub fn needs_records(gateway: &GatewayConfig) -> bool {
     gateway.providers.iter().any(|provider| provider.uses_records() && !provider.is_only_for_operators())
         || gateway.listeners.iter().any(|listener| listener.serve_auth || listener.serve_jwks)
         || gateway.acme.is_some()
@@ -135,16 +137,19 @@ impl ClusterNode {
         tokio::join!(finish, self.store_completeness(records));
     }
 
+    /// Lets a node that does not need the records serve after a while. It still lacks them, and says so to new nodes. Returns when an
+    /// operator overrides the wait, or gives a node that serves a configuration that needs them.
     async fn until_wait_is_waived(&self, environment: &MemberEnvironment) {
-        let mut deadline = self.world.now() + UNNEEDED_MAX;
-        while !self.has_joined() {
-            if self.world.now() >= deadline && !needs_peers(&environment.snapshot.load().gateway) {
-                environment.records.finish_catching_up();
+        let records = &environment.records;
+        while !self.is_wait_overridden() {
+            let has_joined = self.has_joined();
+            let needs = if has_joined { needs_records } else { needs_peers };
+            let is_needed = needs(&environment.snapshot.load().gateway);
+            match records.catching_up() {
+                Some((_, waited)) if waited >= UNNEEDED_MAX && !is_needed => records.finish_catching_up(),
+                None if is_needed && has_joined => return,
+                _ => {}
             }
-            sleep(SEARCH_INTERVAL).await;
-        }
-        deadline = self.world.now() + UNNEEDED_MAX;
-        while !self.is_wait_overridden() && (self.world.now() < deadline || needs_records(&environment.snapshot.load().gateway)) {
             sleep(SEARCH_INTERVAL).await;
         }
     }
@@ -154,6 +159,7 @@ impl ClusterNode {
         while !self.has_joined() {
             sleep(CHECK_INTERVAL).await;
         }
+        let begun = self.world.now();
         let mut all_new_since: Option<Instant> = None;
         loop {
             links.borrow_and_update();
@@ -182,7 +188,8 @@ impl ClusterNode {
                 self.log_as("first sync", "", &format!("this node is not ready until it has the cluster's clients and API keys: {reason}"));
             }
             *lock(&self.first_sync.reason) = reason;
-            let _ = timeout(SEARCH_INTERVAL + SEARCH_INTERVAL_PER_PEER * self.peers.links().len() as u32, links.changed()).await;
+            let pause = if self.world.now() < begun + UNNEEDED_MAX { SEARCH_INTERVAL } else { SEARCH_INTERVAL_LATE };
+            let _ = timeout(pause + SEARCH_INTERVAL_PER_PEER * self.peers.links().len() as u32, links.changed()).await;
         }
     }
 
@@ -192,7 +199,10 @@ impl ClusterNode {
         let nearest = linked.min_by_key(|peer| (peer.region != *self.region(), self.world.random_u64()));
         let name = &nearest.ok_or_else(|| format!("it has no link to {}", holders.join(", ")))?.node;
         *lock(&self.first_sync.reason) = format!("it is fetching them from {name}");
-        self.fetch_missing(records, name).await.map(drop).map_err(|why| format!("they cannot be fetched from {name}: {why}"))
+        let compared = self.fetch_missing(records, name).await.map_err(|why| format!("they cannot be fetched from {name}: {why}"))?;
+        compared
+            .refusal
+            .map_or(Ok(()), |why| Err(format!("a record of {name} is refused because {why}; `shoal force-ready` does without it")))
     }
 
     /// Notes on the disk that the records there are complete, once they are.

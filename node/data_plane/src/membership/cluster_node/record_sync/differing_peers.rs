@@ -26,7 +26,7 @@ const LONG_COMPARISON: Duration = Duration::from_secs(5);
 pub(in super::super) struct Compared {
     /// The root hashes of this node and of the peer, if the comparison has brought nothing.
     pub(super) in_vain: Option<(u128, u128)>,
-    pub(super) refusal: Option<RecordRefusal>,
+    pub(in super::super) refusal: Option<RecordRefusal>,
 }
 
 /// The peers whose replicated records differ from this node's, according to the root of their hash tree.

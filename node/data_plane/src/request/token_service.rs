@@ -150,7 +150,7 @@ pub(crate) async fn respond(
     };
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    let caching = if page.takes_form() { "no-store" } else { "public, max-age=300" };
+    let caching = if page.takes_form() || error.is_some() { "no-store" } else { "public, max-age=300" };
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(caching));
     (response, error)
 }

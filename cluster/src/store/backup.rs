@@ -5,8 +5,8 @@
 //! 8018). The line is authenticated, too, so that any change is detected.
 
 use super::{
-    DOCUMENTS_FILE, KEYRING, KeyValueStore, LOCK, NODE_FILE, QUOTAS, RECORDS_FILE, RUN, RegionAuthority, SIGNER, StoreError, StoredRecords,
-    add_checksum, redb::RedbFile, verify_checksum,
+    AWAITS_RECORDS, DOCUMENTS_FILE, KEYRING, KeyValueStore, LOCK, NODE_FILE, QUOTAS, RECORDS_FILE, RUN, RegionAuthority, SIGNER,
+    StoreError, StoredRecords, add_checksum, redb::RedbFile, verify_checksum,
 };
 use crate::{
     Disk,
@@ -173,6 +173,11 @@ impl Backup {
     pub fn room(&self) -> usize {
         // For their names, and for content that grows when it is compressed.
         (BACKUP_MAX - BACKUP_MAX / 32).saturating_sub(self.encoded_len())
+    }
+
+    /// Whether the node was new and did not have all records of its cluster yet.
+    pub fn lacks_records(&self) -> bool {
+        self.of_node(AWAITS_RECORDS) == Some(&[1])
     }
 
     pub fn has_documents(&self) -> bool {

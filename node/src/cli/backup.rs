@@ -190,6 +190,12 @@ fn make(args: &BackupArgs, (here, passphrase): Source<'_>, context: &CliContext,
     if backup.is_empty() {
         return Err(refused(format!("there is no state of a node in {}", here.folder.display())));
     }
+    if backup.lacks_records() && data_plane::membership::cluster_node::needs_records(&here.gateway) {
+        return Err(CliError {
+            help: Some("back up a node that is ready; `shoal status` says what this one waits for".into()),
+            ..refused(format!("the node in {} does not have the clients and API keys of its cluster yet", here.folder.display()))
+        });
+    }
     let room = backup.room();
     // The books come before the messages, so that they know of none that the backup lacks.
     let folders = [(!args.no_usage, usage::FOLDER, 1), (args.queues, queues::BOOKS_FOLDER, 1), (args.queues, queues::FOLDER, 2)];

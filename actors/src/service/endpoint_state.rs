@@ -95,6 +95,8 @@ struct ColdFields {
     /// zero.
     measured: AtomicU64,
     refusals: RefusalShare,
+    /// The number of successes when the endpoint was last found silent. It counts as silent until that number changes.
+    silent_at: AtomicU64,
 }
 
 /// Outcomes of the requests to an endpoint. A request that was tried at several endpoints counts once at each.
@@ -157,6 +159,7 @@ impl EndpointState {
                 window: zero(),
                 measured: zero(),
                 refusals: RefusalShare::default(),
+                silent_at: AtomicU64::new(u64::MAX),
             },
         }
     }
@@ -299,6 +302,19 @@ impl EndpointState {
     /// Ejects the endpoint unless too many are out already. Returns whether it did. `chance` selects the jitter.
     pub fn eject(&self, reason: VerdictReason, chance: u64, now: Instant) -> bool {
         self.take_out(OutOfRotation::Ejected, reason, EjectionBound::Share, chance, now)
+    }
+
+    /// Records that the endpoint has stopped responding on an open connection. That ejects it like a run of timeouts, because callers
+    /// may give up before any timeout.
+    pub fn record_silence(&self, now: Instant) {
+        self.cold.silent_at.store(self.hot.successes.load(Relaxed), Relaxed);
+        if let Some(reached) = self.hot.breaker.reached_threshold(FailureRun(u64::MAX)) {
+            self.eject(reached.why, self.chance(now), now);
+        }
+    }
+
+    fn is_silent(&self) -> bool {
+        self.cold.silent_at.load(Relaxed) == self.hot.successes.load(Relaxed)
     }
 
     /// Ends an ejection early, so that requests may test the endpoint. Returns whether it was ejected.

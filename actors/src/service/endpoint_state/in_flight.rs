@@ -104,9 +104,12 @@ impl InFlightRequest {
     }
 
     /// Counts a request that was given up before its reply, for a reason that is not the endpoint's. The reply would have taken at least
-    /// this long. Otherwise an endpoint that hangs would keep its low latency, and be preferred.
+    /// this long. Otherwise an endpoint that hangs would keep its low latency, and be preferred. At a silent endpoint it is a failure.
     #[cold]
     pub fn record_abandoned(&self, now: Instant) {
+        if self.load.is_silent() {
+            return self.record_failure(EndpointFailure::Timeout, now);
+        }
         let waited = now.saturating_duration_since(self.started_at);
         if waited > self.load.latency(now) {
             self.load.observe(|_| waited.as_nanos() as f32, now);

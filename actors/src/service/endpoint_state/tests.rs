@@ -164,6 +164,18 @@ impl LoadFixture {
 }
 
 #[test]
+fn a_silent_endpoint_is_ejected_and_callers_that_give_up_count_against_it_until_it_responds() {
+    let service = LoadFixture::new(breaker());
+    let (load, now) = (&service.loads[0], service.at(100));
+    load.record_silence(now);
+    assert_eq!(service.verdict(0, 100), EndpointVerdict::Ejected);
+    load.force_admit(now).record_abandoned(now);
+    load.force_admit(now).record_response(200, now);
+    load.force_admit(now).record_abandoned(now);
+    assert_eq!(load.request_counts().timeouts, 1);
+}
+
+#[test]
 fn a_run_of_failures_ejects_an_endpoint_until_a_test_succeeds() {
     let service = LoadFixture::new(breaker());
     let load = &service.loads[0];

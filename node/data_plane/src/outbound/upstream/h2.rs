@@ -5,7 +5,7 @@ mod silence_watch;
 #[cfg(test)]
 mod tests;
 
-use super::{RESPONSE_FIELDS_MAX, RESPONSE_HEAD_MAX, ResponseHeadError, SuspectReporter};
+use super::{RESPONSE_FIELDS_MAX, RESPONSE_HEAD_MAX, ResponseHeadError};
 use super::{
     connect::ConnectError,
     h1::ExchangeError,
@@ -27,7 +27,7 @@ use h2::{
 };
 use http::{Method, Request, Response, header};
 use http_body::Body as _;
-use silence_watch::SilenceWatch;
+pub(super) use silence_watch::SilenceWatch;
 use std::{
     future::{Future, poll_fn},
     io,
@@ -112,7 +112,7 @@ impl UpstreamH2 {
         counts: &Arc<PoolState>,
         world: &Arc<dyn World>,
         budget: &Arc<WindowBudget>,
-        reporter: SuspectReporter,
+        silence: SilenceWatch,
     ) -> Result<Self, ConnectError> {
         let bodies = BodyReceiver::new(world.clone(), STREAM_WINDOW);
         let state = Arc::new(UpstreamH2State {
@@ -150,7 +150,7 @@ impl UpstreamH2 {
         let handshake = builder.handshake::<_, Bytes>(io).await;
         let (sender, connection) = handshake.map_err(|error| ConnectError::Refused(io::Error::other(error)))?;
         let windows = FlowControlWindows::new(STREAM_WINDOW, CONNECTION_WINDOW, budget.clone());
-        tokio::spawn(drive(connection, state.clone(), windows, SilenceWatch::new(reporter), permit));
+        tokio::spawn(drive(connection, state.clone(), windows, silence, permit));
         Ok(Self { sender, state })
     }
 

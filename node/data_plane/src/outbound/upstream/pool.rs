@@ -8,7 +8,7 @@ use super::{
     connect::{ConnectError, ConnectTarget, ConnectionPurpose, DialedConnection},
     first_use::FirstUse,
     h1::UpstreamH1,
-    h2::{UpstreamH2, UpstreamStream},
+    h2::{SilenceWatch, UpstreamH2, UpstreamStream},
     outage::Outage,
     permit::{PoolState, UpstreamPermit},
     private::PrivateConnections,
@@ -261,7 +261,8 @@ impl Upstream {
         caller: Option<CallerAddresses>,
         world: &Arc<dyn World>,
     ) -> Result<PooledConnection, ConnectError> {
-        let connection = UpstreamH2::open(stream, permit, &self.counts, world, &self.windows, self.suspect_reporter()).await?;
+        let silence = SilenceWatch::new(self.suspect_reporter(), self.load.clone(), world.clone());
+        let connection = UpstreamH2::open(stream, permit, &self.counts, world, &self.windows, silence).await?;
         let stream = connection.open_stream().expect("a new connection has room for a stream");
         let now = self.tick.load(Relaxed);
         lock(&self.h2_connections).push(PooledH2 { connection, caller, opened: now, used: now });

@@ -19,7 +19,8 @@ pub(super) enum Silence {
     AfterSettings,
     /// The other members were told, or one of them has told this node. So all reach the next stage at the same time.
     Suspected,
-    /// The connection gets no new requests until something arrives. Those in flight go on, because the network may recover.
+    /// The endpoint is ejected, and the connection gets no new requests until something arrives. Those in flight go on, because the network
+    /// may recover.
     Confirmed,
 }
 

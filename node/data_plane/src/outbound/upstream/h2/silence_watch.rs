@@ -5,24 +5,28 @@ use super::{
     silence::{STAGE, Silence},
 };
 use crate::outbound::upstream::SuspectReporter;
+use actors::service::EndpointState;
+use cluster::World;
 use std::{
     pin::Pin,
-    sync::atomic::Ordering::Relaxed,
+    sync::{Arc, atomic::Ordering::Relaxed},
     task::{Context, Poll},
 };
 use tokio::time::{Sleep, sleep};
 
-pub(super) struct SilenceWatch {
+pub(in super::super) struct SilenceWatch {
     stage: Silence,
     /// The end of the stage, and the number of reads at its beginning. A busy connection sets this timer once per stage, not per request.
     timer: Option<Pin<Box<Sleep>>>,
     reads: usize,
     reporter: SuspectReporter,
+    endpoint: Arc<EndpointState>,
+    world: Arc<dyn World>,
 }
 
 impl SilenceWatch {
-    pub(super) fn new(reporter: SuspectReporter) -> Self {
-        Self { stage: Silence::None, timer: None, reads: 0, reporter }
+    pub(in super::super) fn new(reporter: SuspectReporter, endpoint: Arc<EndpointState>, world: Arc<dyn World>) -> Self {
+        Self { stage: Silence::None, timer: None, reads: 0, reporter, endpoint, world }
     }
 
     /// Ready when a SETTINGS frame has to be sent.
@@ -44,7 +48,8 @@ impl SilenceWatch {
             match self.stage {
                 Silence::AfterSettings => asks = Poll::Ready(()),
                 Silence::Suspected => self.reporter.report(),
-                Silence::None | Silence::AfterRequest | Silence::Confirmed => {}
+                Silence::Confirmed => self.endpoint.record_silence(self.world.now()),
+                Silence::None | Silence::AfterRequest => {}
             }
         }
         if self.stage == Silence::None && state.reads_at_request.load(Relaxed) == reads {

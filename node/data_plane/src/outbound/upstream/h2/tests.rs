@@ -17,8 +17,9 @@ impl Fixture {
         let (counts, suspects) = (Arc::<PoolState>::default(), Arc::<SuspectEndpoints>::default());
         let world: Arc<dyn World> = Arc::new(RealWorld::new());
         let reporter = suspects.reporter("shop".into(), "a:1".into());
+        let silence = SilenceWatch::new(reporter, Arc::new(actors::service::EndpointState::new(world.now())), world.clone());
         let connection =
-            UpstreamH2::open(Box::new(near), counts.acquire(1).expect("room"), &counts, &world, &Arc::default(), reporter).await;
+            UpstreamH2::open(Box::new(near), counts.acquire(1).expect("room"), &counts, &world, &Arc::default(), silence).await;
         let mut fixture = Self {
             connection: connection.expect("a handshake"),
             endpoint: h2::server::handshake(far).await.expect("a handshake"),

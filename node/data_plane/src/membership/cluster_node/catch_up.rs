@@ -50,7 +50,7 @@ pub(super) struct FirstSync {
     /// Whether an operator has told the node to stop waiting.
     is_overridden: AtomicBool,
     /// What the node waits for.
-    reason: Mutex<String>,
+    pub(super) reason: Mutex<String>,
 }
 
 impl FirstSync {
@@ -95,7 +95,7 @@ impl ClusterNode {
         let _ = offload(&*self.world, move || store.set_awaits_records(true)).await;
     }
 
-    fn has_joined(&self) -> bool {
+    pub(super) fn has_joined(&self) -> bool {
         !matches!(*self.certificate_source(), CertificateSource::Token(_))
     }
 

@@ -93,6 +93,7 @@ impl ClusterNode {
         self.use_keyring(&enrolled.keyring);
         self.authenticator.set(tls.clone());
         *self.certificate_source() = CertificateSource::Cluster(tls);
+        self.seek_now.notify_one();
         self.log("join", &format!("{} has joined {}", self.node_config.name, self.cluster_config.name));
         self.save_enrolment(enrolled, Some(number)).await;
         Ok(())
@@ -352,6 +353,7 @@ impl EnrolmentHosts for SeedHosts<'_> {
     }
 
     fn report_failure(&self, seed: SocketAddr, why: &str) {
+        *lock(&self.cluster_node.first_sync.reason) = format!("it has no certificate yet, and cannot join at {seed}: {why}");
         self.cluster_node.log_as(&format!("join {seed}"), &gist(why), &format!("{seed} does not let this node in: {why}"));
     }
 }

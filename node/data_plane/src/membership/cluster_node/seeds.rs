@@ -32,7 +32,10 @@ impl ClusterNode {
             let view = self.gossip.view();
             let known: BTreeSet<SocketAddr> = view.alive().map(|member| member.info.address).cold_collect();
             let unknown: Vec<SocketAddr> = seeds.into_iter().filter(|seed| !known.contains(seed)).take(SEEDS_MAX).collect();
-            self.peers.dial_seeds(unknown);
+            // Without a certificate every attempt fails, and delays the first one that could succeed.
+            if self.has_joined() {
+                self.peers.dial_seeds(unknown);
+            }
             let mut changes = self.peers.changes();
             let wait = if self.peers.links().is_empty() || self.first_sync.is_pending() { SEEK_INTERVAL } else { SEEK_INTERVAL_LINKED };
             tokio::select! {

@@ -228,7 +228,7 @@ pub(super) fn force_ready(args: &ForceReadyArgs, context: &CliContext, terminal:
     let answer = args.admin.submit::<ForceReadyReport>(Method::POST, "/v1/force-ready", &serde_json::json!({}), context)?;
     let name = &answer.name;
     let (line, exit) = match (answer.overridden, answer.obstacles.is_empty()) {
-        (true, _) => (format!("{name} no longer waits for its cluster, and serves with the API keys that it has"), Exit::Ok),
+        (true, _) => (format!("{name} no longer waits for its cluster, and may lack API keys and revocations"), Exit::Ok),
         (false, true) => (format!("{name} is ready already"), Exit::Ok),
         (false, false) => (format!("{name} cannot be made ready: {}; `shoal status` says why", answer.obstacles.join(", ")), Exit::Failed),
     };

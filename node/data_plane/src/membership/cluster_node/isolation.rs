@@ -33,6 +33,10 @@ impl ClusterNode {
     }
 
     pub(super) fn report_stale_keys(&self, found: &mut FoundProblems) {
+        // The advice would be wrong for a node that the cluster refuses, and which gets no requests.
+        if self.environment().is_some_and(|environment| environment.status.is_refused()) {
+            return;
+        }
         let isolation = lock(&self.isolation);
         let (Some(environment), Some((from, _))) = (self.environment(), isolation.current(self.world.now())) else { return };
         for provider in environment.snapshot.load().gateway.providers.iter().filter(|provider| provider.method == AuthMethod::ApiKey) {

@@ -45,7 +45,7 @@ kinds! {
     ViewsDisagree "views_disagree" Problem 10 "nodes that some others cannot reach" "members --views";
     LinkBroken "link_broken" Problem 15 "nodes that reach each other only through others" "actors inspect cluster/links";
     RecordsDiffer "records_differ" Problem 20 "keys or documents that differ between nodes" "actors inspect cluster/records";
-    KeysStale "keys_stale" Problem 0 "nodes that are cut off and answer all API keys with 503" "members";
+    KeysStale "keys_stale" Problem 0 "nodes that are cut off and answer valid API keys with 503" "members";
     ClockWrong "clock_wrong" Problem 0 "nodes whose clock is wrong" "members";
     DiskFailing "disk_failing" Problem 0 "nodes that cannot write to their disk" "events";
     NodeOverloaded "node_overloaded" Problem 0 "nodes that are overloaded and refuse requests" "events --kind node";

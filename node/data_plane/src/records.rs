@@ -234,6 +234,11 @@ impl ReplicatedRecords {
         self.keys.is_incomplete.store(reason == CatchUpReason::Joined, Relaxed);
     }
 
+    /// Answers credentials with 503 until `finish_catching_up`, at a node that stays ready.
+    pub(crate) fn set_incomplete(&self) {
+        self.keys.is_incomplete.store(true, Relaxed);
+    }
+
     pub(crate) fn finish_catching_up(&self) {
         self.keys.is_incomplete.store(false, Relaxed);
         *self.lock_catching_up() = None;

@@ -181,6 +181,7 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
             tasks.stop().await;
             return Err(error);
         }
+        node.cluster_node.as_ref().inspect(|cluster| cluster.reconsider_catching_up(&node.records, &node.snapshot.load().gateway));
     }
     // Operators find the queues as soon as the node answers them.
     for queue in gateway.queues.iter() {

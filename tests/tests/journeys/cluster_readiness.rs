@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use shoal_tests::{
     Answer, ask,
     cluster::{Cluster, Node, Seat, together},
-    get,
+    gateway, get,
     ports::unused_address,
     wait::eventually,
 };
@@ -71,6 +71,21 @@ async fn a_restart_does_not_end_the_wait_and_an_operator_does() {
     node.until_ready().await;
     with_key(&node, "unknown").await.refuses(401, "E4011");
     assert_eq!(node.post("/v1/force-ready", json!({})).await.json()["overridden"], false);
+}
+
+#[tokio::test]
+async fn a_node_that_needs_keys_after_a_reload_stays_ready_and_answers_them_with_503() {
+    let cluster = Cluster::new();
+    let old = seat(&cluster, "a").start().await;
+    let [_, key] = new_key(&old).await;
+    let seat = cluster.enrolled("b", "eu").joins_at(unused_address());
+    let node = seat.start().await;
+    node.running().apply(gateway::read(&seat.with(KEYS).text()).expect("it is valid")).await.expect("it is served");
+    until_problem(&node, "waiting_for_records", "b", "shoal force-ready").await;
+    with_key(&node, &key).await.refuses(503, "E5035");
+    assert!(is_ready(&node).await);
+    node.post("/v1/members/join", json!({ "address": old.peers().to_string() })).await;
+    eventually("the key is accepted", async || with_key(&node, &key).await.status == 200).await;
 }
 
 #[tokio::test]

@@ -81,12 +81,13 @@ impl NodeStatus {
     pub fn obstacles(&self) -> impl Iterator<Item = &'static str> {
         let awaits_configuration = self.awaits_configuration();
         let is_behind = self.is_behind() && !awaits_configuration;
+        let is_catching_up = self.records.catching_up().is_some();
         let all = [
             (!self.is_started(), "starting"),
             (self.drain.is_announced(), "draining"),
             (self.is_refused(), "refused by the cluster"),
-            (self.records.catching_up().is_some() || is_behind, "catching up with other nodes"),
-            (self.records.is_incomplete(), "no clients and API keys from the cluster yet"),
+            (is_catching_up || is_behind, "catching up with other nodes"),
+            (is_catching_up && self.records.is_incomplete(), "no clients and API keys from the cluster yet"),
             (awaits_configuration, "no configuration from the cluster yet"),
             (self.awaits_objects.load(SeqCst), "no objects from Kubernetes yet"),
             (self.limiter.is_awaiting_peer_quotas(), "waiting for the usage of quotas from other nodes"),

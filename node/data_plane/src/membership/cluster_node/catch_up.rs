@@ -95,6 +95,13 @@ impl ClusterNode {
         let _ = offload(&*self.world, move || store.set_awaits_records(true)).await;
     }
 
+    /// Makes a starting node wait for the records if its configuration has come to need them since `begin_catching_up`.
+    pub fn reconsider_catching_up(&self, records: &ReplicatedRecords, gateway: &GatewayConfig) {
+        if self.first_sync.is_pending() && needs_records(gateway) {
+            records.start_catching_up(CatchUpReason::Joined);
+        }
+    }
+
     pub(super) fn has_joined(&self) -> bool {
         !matches!(*self.certificate_source(), CertificateSource::Token(_))
     }
@@ -119,7 +126,7 @@ impl ClusterNode {
             };
             self.first_sync.is_pending.store(false, SeqCst);
             // Other peers may have changes that the first one lacked.
-            if is_fetched && records.is_incomplete() && !self.peers.links().is_empty() {
+            if is_fetched && records.catching_up().is_some() && !self.peers.links().is_empty() {
                 records.start_catching_up(CatchUpReason::Restarted);
             } else {
                 records.finish_catching_up();
@@ -138,7 +145,7 @@ impl ClusterNode {
     }
 
     /// Lets a node that does not need the records serve after a while. It still lacks them, and says so to new nodes. Returns when an
-    /// operator overrides the wait, or gives a node that serves a configuration that needs them.
+    /// operator overrides the wait.
     async fn until_wait_is_waived(&self, environment: &MemberEnvironment) {
         let records = &environment.records;
         while !self.is_wait_overridden() {
@@ -147,7 +154,8 @@ impl ClusterNode {
             let is_needed = needs(&environment.snapshot.load().gateway);
             match records.catching_up() {
                 Some((_, waited)) if waited >= UNNEEDED_MAX && !is_needed => records.finish_catching_up(),
-                None if is_needed && has_joined => return,
+                // A reload reaches all nodes at once, so it must not make them unready.
+                None if is_needed && has_joined => records.set_incomplete(),
                 _ => {}
             }
             sleep(SEARCH_INTERVAL).await;

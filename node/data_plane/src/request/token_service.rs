@@ -127,6 +127,9 @@ pub(crate) async fn respond(
     let is_get = matches!(*request.method, Method::GET | Method::HEAD);
     let result = match page {
         TokenPage::Keys | TokenPage::Metadata if !is_get => Err(OAuthError::method("GET, HEAD")),
+        TokenPage::Keys if service.records.is_incomplete() => {
+            Err(OAuthError::unavailable("this node does not have the signing keys of its cluster yet"))
+        }
         TokenPage::Keys => signing_keys::ensure(service).await.map(|()| service.records.keys.issued.jwks(service.world.wall_time())),
         TokenPage::Metadata => Ok(metadata(config, &request.address)),
         TokenPage::Token | TokenPage::Revoke | TokenPage::Introspect => {

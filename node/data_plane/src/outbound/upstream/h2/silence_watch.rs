@@ -19,6 +19,8 @@ pub(in super::super) struct SilenceWatch {
     /// The end of the stage, and the number of reads at its beginning. A busy connection sets this timer once per stage, not per request.
     timer: Option<Pin<Box<Sleep>>>,
     reads: usize,
+    /// The endpoint's successes when it became suspected. If more follow, only this connection is stalled.
+    successes: u64,
     reporter: SuspectReporter,
     endpoint: Arc<EndpointState>,
     world: Arc<dyn World>,
@@ -26,7 +28,7 @@ pub(in super::super) struct SilenceWatch {
 
 impl SilenceWatch {
     pub(in super::super) fn new(reporter: SuspectReporter, endpoint: Arc<EndpointState>, world: Arc<dyn World>) -> Self {
-        Self { stage: Silence::None, timer: None, reads: 0, reporter, endpoint, world }
+        Self { stage: Silence::None, timer: None, reads: 0, successes: 0, reporter, endpoint, world }
     }
 
     /// Ready when a SETTINGS frame has to be sent.
@@ -48,8 +50,10 @@ impl SilenceWatch {
             match self.stage {
                 Silence::AfterSettings => asks = Poll::Ready(()),
                 Silence::Suspected => self.reporter.report(),
-                Silence::Confirmed => self.endpoint.record_silence(self.world.now()),
-                Silence::None | Silence::AfterRequest => {}
+                Silence::Confirmed if self.successes == self.endpoint.request_counts().successes => {
+                    self.endpoint.record_silence(self.world.now());
+                }
+                Silence::None | Silence::AfterRequest | Silence::Confirmed => {}
             }
         }
         if self.stage == Silence::None && state.reads_at_request.load(Relaxed) == reads {
@@ -61,6 +65,9 @@ impl SilenceWatch {
     fn enter(&mut self, stage: Silence, state: &UpstreamH2State, cx: &Context<'_>) {
         if state.is_silent.swap(stage == Silence::Confirmed, Relaxed) {
             state.counts.freed.notify_waiters();
+        }
+        if stage == Silence::Suspected {
+            self.successes = self.endpoint.request_counts().successes;
         }
         self.stage = stage;
         self.reads = state.reads.load(Relaxed);

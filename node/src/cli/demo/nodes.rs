@@ -125,11 +125,13 @@ impl DemoCluster {
         Ok(())
     }
 
-    /// Waits until all demo nodes serve the same configuration revision as the first one. A node that takes too long follows later.
+    /// Waits until all demo nodes have the records and the configuration revision of the first one. A node that takes too long follows later.
     pub(super) async fn until_alike(&self) {
-        let revisions = || self.nodes.iter().filter_map(|seat| seat.node.as_ref()).map(|(running, _)| running.gateway().revision.clone());
+        let running = || self.nodes.iter().filter_map(|seat| seat.node.as_ref()).map(|(running, _)| running);
+        let revisions = || running().map(|it| it.gateway().revision.clone());
+        let any_lacks_records = || running().any(|it| it.node.records.is_incomplete());
         let alike = async {
-            while revisions().zip(revisions().skip(1)).any(|(one, next)| one != next) {
+            while any_lacks_records() || revisions().zip(revisions().skip(1)).any(|(one, next)| one != next) {
                 tokio::time::sleep(SERVED_INTERVAL).await;
             }
         };

@@ -92,7 +92,11 @@ impl Isolation {
         }
         let live = view.live_in_region();
         let lost = view.losses.reported.max(view.lost_neighbours().count() + missed.in_region);
-        (lost >= live.max(2)).then_some(Self { since, from: Unreached::Neighbours { lost, of: lost + live } })
+        // After a day, a node that is alone remembers only one of its neighbours.
+        if (live, lost) == (1, 1) {
+            return before.filter(|before| matches!(before.from, Unreached::Neighbours { .. })).cloned();
+        }
+        (lost >= live).then_some(Self { since, from: Unreached::Neighbours { lost, of: lost + live } })
     }
 }
 
@@ -159,6 +163,14 @@ mod tests {
             state.update(&view(members, start), MissedNodes::default(), is_in_sync, now);
             assert_eq!(state.current(now).map(|(_, lasts)| lasts.as_secs()), expected, "{second}");
         }
+    }
+
+    #[test]
+    fn a_node_that_is_alone_stays_cut_off_when_it_remembers_only_one_neighbour() {
+        let now = Instant::now();
+        let first = Isolation::of(&view("a B C", now), MissedNodes::default(), None, now);
+        assert!(first.is_some());
+        assert_eq!(Isolation::of(&view("a B", now), MissedNodes::default(), first.as_ref(), now), first);
     }
 
     #[test]

@@ -85,8 +85,7 @@ impl ViewBuilder {
             }
             let since = match member.liveness {
                 MemberLiveness::Alive => now,
-                // A side without a majority has to know of the other side for as long as a partition lasts.
-                MemberLiveness::Gone { since } if now < since + REMEMBERED_FOR || self.losses.counts(&name) => since,
+                MemberLiveness::Gone { since } if now < since + REMEMBERED_FOR => since,
                 MemberLiveness::Gone { .. } => {
                     last = last.or(Some((name, known)));
                     continue;

@@ -243,7 +243,9 @@ impl LinkSession {
             }
             Frame::Ask(ask) => {
                 while self.answers.try_join_next().is_some() {}
-                if let Some((_, client)) = self.dialed.as_ref().filter(|_| self.answers.len() < ASKS_MAX) {
+                if let Some((_, client)) = &self.dialed
+                    && self.answers.len() < ASKS_MAX
+                {
                     self.answers.spawn(link_asks::answer(Arc::clone(&self.inner), self.identity.clone(), client.clone(), ask));
                 }
                 None

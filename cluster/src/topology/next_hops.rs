@@ -19,8 +19,10 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
     let region = &member.info.region;
     if *region == view.region {
         let has_link = |other: &&Member| other.is_alive() && view.rows.get(&other.name).is_some_and(|row| !row.lacks_link_to(to));
-        for other in view.of_region(region).filter(|_| member.source == MemberSource::Direct).filter(has_link) {
-            add(&other.name);
+        if member.source == MemberSource::Direct {
+            for other in view.of_region(region).filter(has_link) {
+                add(&other.name);
+            }
         }
         // The parts of a split region may still meet through another region.
         if member.is_alive() {

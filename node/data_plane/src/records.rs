@@ -342,7 +342,9 @@ impl ReplicatedRecords {
                 refused => {
                     result.refused += 1;
                     result.why = refused.and_then(Result::err);
-                    result.why_serious = result.why.filter(|_| !is_audit).or(result.why_serious);
+                    if !is_audit {
+                        result.why_serious = result.why.or(result.why_serious);
+                    }
                     continue;
                 }
             };

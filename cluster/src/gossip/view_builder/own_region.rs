@@ -118,7 +118,8 @@ impl ViewBuilder {
     fn update_losses(&mut self, now: Instant) {
         let (mut alive, mut gone) = (BTreeMap::new(), BTreeMap::new());
         for (name, known) in &self.ours {
-            let heartbeats = self.status_of(known).filter(|_| *name != self.me && known.member.source == MemberSource::Direct);
+            let is_heard = *name != self.me && known.member.source == MemberSource::Direct;
+            let heartbeats = if is_heard { self.status_of(known) } else { None };
             match known.member.liveness {
                 MemberLiveness::Alive => _ = alive.insert(Arc::clone(name), heartbeats.map_or(now, |status| status.heard_at)),
                 MemberLiveness::Gone { since } => _ = gone.insert(Arc::clone(name), since),

@@ -18,8 +18,10 @@ impl ClusterNode {
         if refusal.is_none() {
             self.is_exclusion_overridden.store(false, Relaxed);
         }
-        let refusal = refusal.filter(|_| !self.is_exclusion_overridden.load(Relaxed));
-        if let Some(why) = refusal.as_ref().filter(|_| !environment.status.is_refused()) {
+        let refusal = if self.is_exclusion_overridden.load(Relaxed) { None } else { refusal };
+        if let Some(why) = &refusal
+            && !environment.status.is_refused()
+        {
             self.log("refused", &format!("this node is not ready, because the cluster refuses it: {why}"));
         }
         environment.status.set_refused(refusal.is_some());

@@ -57,6 +57,10 @@ impl CacheOperator {
     }
 
     async fn make_keys(&self, mut admin: AdminClient<'_>) -> Result<(), AdminError> {
+        // The next look tries again.
+        if admin.ask(Method::GET, "/readyz", String::new()).await?.0 != 200 {
+            return Ok(());
+        }
         for client in KEY_CLIENTS {
             let made = post(&mut admin, "/v1/apikeys", &json!({ "client": client })).await?;
             let text = |name: &str| made[name].as_str().map(str::to_owned).ok_or("a new key has an id and a secret");

@@ -66,6 +66,10 @@ impl UsageOperator {
     }
 
     async fn make_keys(&self, mut admin: AdminClient<'_>) -> Result<(), AdminError> {
+        // The next look tries again.
+        if admin.ask(Method::GET, "/readyz", String::new()).await?.0 != 200 {
+            return Ok(());
+        }
         for client in CLIENTS {
             let (_, body) = admin.ask(Method::POST, "/v1/apikeys", json!({ "client": client }).to_string()).await?;
             let made: Value = serde_json::from_slice(&body)?;

@@ -39,8 +39,8 @@ const CLAIMS_MAX: usize = 131_072;
 /// The most messages about concurrency limits that may be queued for one peer. Further ones are dropped, and repeated later.
 const QUEUED_MAX: usize = 16 * ITEMS_MAX;
 
-/// How long after its first contact with a peer a restarted node waits to be granted its shares of concurrency limits. Meanwhile it uses
-/// only an equal part of each limit. If no peer is heard, that ends after [`PEERS_HEARD_WITHIN`].
+/// How long after its latest new contact with a peer a restarted node waits to be granted its shares of concurrency limits. Meanwhile it
+/// uses only an equal part of each limit. If no peer is heard, that ends after [`PEERS_HEARD_WITHIN`].
 const SHARES_KNOWN_WITHIN: Duration = Duration::from_secs(1);
 const PEERS_HEARD_WITHIN: Duration = Duration::from_secs(5);
 
@@ -178,7 +178,7 @@ impl PlaceSync {
         if self.heard_at.keys().eq(self.members.iter().filter(|id| **id != self.own_id)) {
             return false;
         }
-        if self.members.len() == 1 && now < self.expected.1 {
+        if self.awaits_members(now) {
             self.expected.1 = now + SHARES_KNOWN_WITHIN;
         }
         self.members = self.heard_at.keys().copied().chain([self.own_id]).collect();
@@ -186,6 +186,12 @@ impl PlaceSync {
             reported.set_owner(owner(&self.members, *key));
         }
         true
+    }
+
+    /// Whether this node has just restarted, and has not heard of as many nodes as it knew before.
+    fn awaits_members(&self, now: Instant) -> bool {
+        let (nodes, until) = self.expected;
+        now < until && self.members.len() < nodes as usize
     }
 
     fn report_keys(&mut self, limiter: &Limiter, now: Instant) {
@@ -252,6 +258,8 @@ impl PlaceSync {
                 self.accounts.entry(key).or_insert_with(|| PlaceAccount::new(now)).record(item.from, report, &mut self.claims_room, now);
                 self.changing_accounts.insert(key);
             }
+            // The real owner may be a node that has not been heard yet, and then this grant comes from a second account.
+            PlaceBody::Grant(_) if self.awaits_members(now) => {}
             PlaceBody::Grant(grant)
                 if item.from == owner(&self.members, key) && (self.keys.len() < KEYS_MAX || self.keys.contains_key(&key)) =>
             {

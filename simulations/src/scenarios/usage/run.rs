@@ -47,7 +47,8 @@ impl UsageRun {
     pub(super) fn new(seed: u64, rng: &mut SeededRng, trace: &Trace, history: &History) -> Self {
         let place = |node| NodePlace { region: REGIONS[node], zone: 1, starts: if node == NEWCOMER { HOUR } else { Duration::ZERO } };
         let places = (0..NODES.len()).map(place).collect();
-        let seeds = (0..NODES.len()).collect();
+        // A first installation waits for every node that its seeds name.
+        let seeds = (0..NEWCOMER).collect();
         let plan = Arc::new(ClusterPlan { nodes: NODES.to_vec(), places, endpoints: ENDPOINTS.to_vec(), seeds, ..ClusterPlan::default() });
         let latencies = Latencies { near: (Duration::from_millis(1), TICK), far: (TICK, 2 * TICK) };
         let mut sim = new_simulation(seed, TICK, latencies);

@@ -135,7 +135,9 @@ impl PlaceSync {
         }
         let (nodes, until) = self.expected;
         let is_restarting = nodes > 1 && now < until;
-        limiter.places.set_expected_nodes(if is_restarting { nodes } else { 1 });
+        // While a member is missing, grants are ignored until then, and the next one comes only when it is repeated.
+        let granted_by = if self.members.len() < nodes as usize { until + 2 * REPEAT_INTERVAL } else { until };
+        limiter.places.set_expected_nodes(if now < granted_by { nodes } else { 1 });
         self.report_keys(limiter, now);
         let alive = if has_limits { view.alive().count() } else { 0 };
         if alive > std::mem::replace(&mut self.gathering.0, alive) {

@@ -234,6 +234,23 @@ fn a_restarted_owner_that_hears_its_peers_one_after_the_other_takes_only_its_par
 }
 
 #[test]
+fn a_node_that_restarts_beside_a_dead_member_takes_only_its_part_of_a_full_limit() {
+    for (restarted, down_ms) in [(0, 7_000), (0, 7_250), (1, 7_000), (1, 7_250)] {
+        let mut cluster = TestCluster::new(3, 6, 2);
+        cluster.nodes.pop();
+        cluster.nodes.remove(restarted);
+        let mut held = cluster.nodes[0].take_all();
+        cluster.pass(down_ms);
+        cluster.nodes.push(TestNode::new(restarted, 3, 6, 2, cluster.now()));
+        for _ in 0..200 {
+            held.extend(cluster.nodes[1].take_all());
+            cluster.pass(40);
+        }
+        assert_eq!(held.len(), 8, "{restarted} after {down_ms} ms");
+    }
+}
+
+#[test]
 fn places_held_at_one_node_are_missing_at_the_others_until_it_dies() {
     for holder in 0..3 {
         let mut cluster = TestCluster::new(3, 10, 2);

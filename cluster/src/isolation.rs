@@ -5,7 +5,7 @@
 
 use crate::{
     limits::MissedNodes,
-    member::{ClusterView, Member},
+    member::{ClusterView, Member, REMEMBERED_FOR},
 };
 use std::{
     fmt,
@@ -19,6 +19,9 @@ const IN_SYNC_FOR: Duration = Duration::from_secs(3);
 
 /// The longest wait for that, because records that change all the time never match.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
+
+/// How much earlier than the start of an isolation its first neighbour may have been lost.
+const FORGOTTEN_EARLIER_MAX: Duration = Duration::from_secs(3_600);
 
 /// The current isolation of a node, or the last one while the node fetches what it has missed.
 #[derive(Default)]
@@ -92,9 +95,10 @@ impl Isolation {
         }
         let live = view.live_in_region();
         let lost = view.losses.reported.max(view.lost_neighbours().count() + missed.in_region);
-        // After a day, a node that is alone remembers only one of its neighbours.
+        // After a day, a node that is alone remembers only one of its neighbours. Before that, an operator has removed the others.
         if (live, lost) == (1, 1) {
-            return before.filter(|before| matches!(before.from, Unreached::Neighbours { .. })).cloned();
+            let has_forgotten = now + FORGOTTEN_EARLIER_MAX >= since + REMEMBERED_FOR;
+            return before.filter(|before| has_forgotten && matches!(before.from, Unreached::Neighbours { .. })).cloned();
         }
         (lost >= live).then_some(Self { since, from: Unreached::Neighbours { lost, of: lost + live } })
     }
@@ -170,7 +174,14 @@ mod tests {
         let now = Instant::now();
         let first = Isolation::of(&view("a B C", now), MissedNodes::default(), None, now);
         assert!(first.is_some());
-        assert_eq!(Isolation::of(&view("a B", now), MissedNodes::default(), first.as_ref(), now), first);
+        assert_eq!(Isolation::of(&view("a B", now), MissedNodes::default(), first.as_ref(), now + REMEMBERED_FOR), first);
+    }
+
+    #[test]
+    fn a_node_is_not_cut_off_once_an_operator_has_removed_all_lost_neighbours_but_one() {
+        let now = Instant::now();
+        let first = Isolation::of(&view("a B C", now), MissedNodes::default(), None, now);
+        assert_eq!(Isolation::of(&view("a B", now), MissedNodes::default(), first.as_ref(), now + Duration::from_secs(60)), None);
     }
 
     #[test]

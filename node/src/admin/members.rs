@@ -159,7 +159,7 @@ impl AdminRequest<'_> {
         let node = self.node()?;
         let cluster_node = node.cluster_node.as_ref().ok_or(AdminError::NoCluster)?;
         let obstacles = node.status.obstacles().map(String::from).collect();
-        let waits = node.records.is_incomplete() || node.status.is_behind() && !node.status.awaits_configuration();
+        let waits = cluster_node.awaits_first_sync() || node.status.is_behind() && !node.status.awaits_configuration();
         let overridden = waits && cluster_node.override_wait() || node.status.is_refused();
         cluster_node.override_exclusion();
         Ok(Reply::json(&ForceReadyReport { name: node.records.origin.to_string(), overridden, obstacles }))

@@ -49,6 +49,8 @@ pub(super) struct FirstSync {
     is_pending: AtomicBool,
     /// Whether an operator has told the node to stop waiting.
     is_overridden: AtomicBool,
+    /// Whether the node has searched in vain for so long that an operator should know, even if it does not need the records yet.
+    is_overdue: AtomicBool,
     /// What the node waits for.
     pub(super) reason: Mutex<String>,
 }
@@ -87,7 +89,9 @@ impl ClusterNode {
         }
         self.first_sync.is_pending.store(true, SeqCst);
         *lock(&self.first_sync.reason) = "it has not joined its cluster yet".into();
-        if is_member_elsewhere || needs_records(gateway) {
+        // A node that has served without the records in its last run has no more reason to wait now.
+        let has_waited = knows_peers && self.has_joined() && self.store.awaits_records();
+        if is_member_elsewhere && !has_waited || needs_records(gateway) {
             records.start_catching_up(CatchUpReason::Joined);
         }
         let store = self.store.clone();
@@ -156,6 +160,7 @@ impl ClusterNode {
                 Some((_, waited)) if waited >= UNNEEDED_MAX && !is_needed => records.finish_catching_up(),
                 // A reload reaches all nodes at once, so it must not make them unready.
                 None if is_needed && has_joined => records.set_incomplete(),
+                None if !is_needed => records.finish_catching_up(),
                 _ => {}
             }
             sleep(SEARCH_INTERVAL).await;
@@ -196,7 +201,9 @@ impl ClusterNode {
                 self.log_as("first sync", "", &format!("this node is not ready until it has the cluster's clients and API keys: {reason}"));
             }
             *lock(&self.first_sync.reason) = reason;
-            let pause = if self.world.now() < begun + UNNEEDED_MAX { SEARCH_INTERVAL } else { SEARCH_INTERVAL_LATE };
+            let is_overdue = self.world.now() >= begun + UNNEEDED_MAX;
+            self.first_sync.is_overdue.store(is_overdue, SeqCst);
+            let pause = if is_overdue { SEARCH_INTERVAL_LATE } else { SEARCH_INTERVAL };
             let _ = timeout(pause + SEARCH_INTERVAL_PER_PEER * self.peers.links().len() as u32, links.changed()).await;
         }
     }
@@ -242,12 +249,18 @@ impl ClusterNode {
         self.is_wait_overridden()
     }
 
+    /// Whether the node has never had the cluster's records, whether or not it needs them.
+    pub fn awaits_first_sync(&self) -> bool {
+        self.first_sync.is_pending()
+    }
+
     pub fn is_wait_overridden(&self) -> bool {
         self.first_sync.is_overridden.load(SeqCst)
     }
 
     pub(super) fn report_missing_records(&self, found: &mut FoundProblems) {
-        if self.environment().is_some_and(|environment| environment.records.is_incomplete()) {
+        let is_overdue = self.first_sync.is_pending() && self.first_sync.is_overdue.load(SeqCst);
+        if is_overdue || self.environment().is_some_and(|environment| environment.records.is_incomplete()) {
             found.add(ProblemKind::WaitingForRecords, self.node_name(), lock(&self.first_sync.reason));
         }
     }
@@ -257,7 +270,7 @@ fn unanswered(nodes: &[impl std::borrow::Borrow<str>]) -> String {
     let (named, others) = nodes.split_at(nodes.len().min(NAMED_MAX));
     let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
     format!(
-        "it waits for {}{more}; if no node with the records will come back, restore a backup or run `shoal force-ready`",
+        "it waits for {}{more}; if no node with the records will come back, restore a backup into an empty `state_dir` or run `shoal force-ready`",
         named.join(", ")
     )
 }

@@ -66,11 +66,9 @@ impl Limiter {
     fn count_granted(&self, check: &LimitCheck<'_>, receipt: &Receipt<'_>) {
         receipt.cell.count_admitted(check.cost);
         check.stripe().granted.fetch_add(1, Relaxed);
-        if check.policy.is_quota() {
-            receipt.cell.release_pending(check.cost);
-            if !receipt.overflowed {
-                self.mark_quota_used(check, receipt.cell);
-            }
+        if check.policy.is_quota() && !receipt.overflowed {
+            receipt.cell.update_own_usage(receipt.time, |used| used.saturating_add(check.cost));
+            self.mark_quota_used(check, receipt.cell);
         }
     }
 
@@ -143,10 +141,8 @@ impl Limiter {
         let table = self.table_of(policy);
         let own = if policy.is_leased() {
             table.visit(key, |cell| Some((cell, cell.take_leased(key, rule, now, cost)?)))
-        } else if policy.is_quota() {
-            table.visit(key, |cell| Some((cell, cell.take_pending(key, rule, time, cost)?)))
         } else {
-            table.visit(key, |cell| Some((cell, cell.take(key, rule, now, cost)?)))
+            table.visit(key, |cell| Some((cell, cell.take(key, rule, time, cost)?)))
         };
         if let Some((cell, outcome)) = own {
             if policy.is_leased() {
@@ -155,7 +151,7 @@ impl Limiter {
                 // The window changed between reading the time and taking.
                 return self.take(check, now);
             }
-            return Receipt { outcome, cell, overflowed: false };
+            return Receipt { outcome, cell, time, overflowed: false };
         }
         table.with_assigned_cell(key, policy.state(), now, |assigned| {
             let (cell, key, overflowed) = match assigned {
@@ -165,12 +161,11 @@ impl Limiter {
             if overflowed {
                 check.stripe().overflowed.fetch_add(1, Relaxed);
             }
-            let outcome = if policy.is_quota() { cell.take_pending(key, rule, time, cost) } else { cell.take(key, rule, now, cost) };
-            let outcome = outcome.expect("a cell stays with its key while its shard is locked");
+            let outcome = cell.take(key, rule, time, cost).expect("a cell stays with its key while its shard is locked");
             if policy.is_leased() && !overflowed {
                 self.request_report(check, cell, outcome, now);
             }
-            Receipt { outcome, cell, overflowed }
+            Receipt { outcome, cell, time, overflowed }
         })
     }
 
@@ -229,6 +224,8 @@ pub(super) struct Receipt<'a> {
     /// The bucket's state after the tokens were taken or, if they were refused, its debt: the clock ticks until it is full.
     pub(super) outcome: Result<BucketState, u64>,
     pub(super) cell: &'a BucketCell,
+    /// The time by the bucket's clock, which for a quota identifies the window.
+    time: u64,
     overflowed: bool,
 }
 
@@ -243,9 +240,6 @@ impl Receipt<'_> {
     }
 
     fn give_back(&self, check: &LimitCheck<'_>, now: u64) {
-        if check.policy.is_quota() && self.outcome.is_ok() {
-            self.cell.release_pending(check.cost);
-        }
         if let Ok(state) = self.outcome
             && self.cell.give_back(check.policy.rule(), state.generation(), check.cost)
         {

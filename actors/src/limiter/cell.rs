@@ -55,7 +55,7 @@ pub(crate) struct BucketCell {
     /// The tokens granted since this bucket was assigned to its rate limit key. Only grows.
     admitted: AtomicU64,
     /// The tokens refused since this bucket was assigned to its key, excluding requests that another limit refused. Only grows. For a
-    /// quota, it holds the tokens of requests that are not yet admitted or refused instead.
+    /// quota, it holds the usage of this node instead, with its window above the bits of [`OWN_USAGE`].
     refused: AtomicU64,
     /// The state of usage reports to the node that owns the key. Bits 0 and 1: [`WATCHED`] and [`REPORT_DUE`]. Bits 2 to 31: the time at
     /// which the tokens that may be admitted without a report are refilled; for a quota, the number of the window in which other nodes'
@@ -70,6 +70,9 @@ pub(crate) struct BucketCell {
 pub(crate) const WATCHED: u64 = 1;
 /// Flags a rate limit key whose usage has to be reported at once to the node that owns it.
 pub(crate) const REPORT_DUE: u64 = 2;
+
+/// The bits for a node's own usage of a quota. No key can use more in one window.
+const OWN_USAGE: u64 = (1 << 40) - 1;
 
 const UNREPORTED_SHIFT: u32 = 2;
 const UNREPORTED_TIME: u64 = (1 << 30) - 1;
@@ -337,25 +340,18 @@ impl BucketCell {
         }
     }
 
-    /// Takes tokens from a quota like [`BucketCell::take`], and counts them as pending until the request is admitted, or refused by
-    /// something else. The field `refused` holds the pending tokens.
-    pub(crate) fn take_pending(&self, key: KeyHash, rule: BucketRule, time: u64, cost: u64) -> Option<Result<BucketState, u64>> {
-        self.refused.fetch_add(cost, Relaxed);
-        let taken = self.take(key, rule, time, cost);
-        if !matches!(taken, Some(Ok(_))) {
-            self.release_pending(cost);
-        }
-        taken
+    /// For a quota: the tokens that this node has admitted in the window whose clock shows `time`. The bucket cannot tell, because it also
+    /// has the tokens of requests that may still be refused.
+    pub(crate) fn own_usage(&self, time: u64) -> u64 {
+        usage_in(self.refused.load(Relaxed), time)
     }
 
-    pub(crate) fn release_pending(&self, cost: u64) {
-        // Saturates, because the cell may have gone to another key since and started at 0.
-        let _ = self.refused.fetch_update(Relaxed, Relaxed, |pending| Some(pending.saturating_sub(cost)));
-    }
-
-    /// For a quota: tokens of requests that are not decided yet.
-    pub(crate) fn pending(&self) -> u64 {
-        self.refused.load(Relaxed)
+    /// Atomically replaces that usage by the result of `next`, unless a later window has begun. Returns the usage before.
+    pub(crate) fn update_own_usage(&self, time: u64, next: impl Fn(u64) -> u64) -> u64 {
+        let window = window_bits(time);
+        let update = |packed: u64| (packed & !OWN_USAGE <= window).then(|| window | next(usage_in(packed, time)).min(OWN_USAGE));
+        let (Ok(before) | Err(before)) = self.refused.fetch_update(Relaxed, Relaxed, update);
+        usage_in(before, time)
     }
 
     /// Returns the number of the quota window for which other nodes' usage was last stored in this cell; 0 for none.
@@ -366,9 +362,14 @@ impl BucketCell {
     /// Stores how much of a quota other nodes have used in a time window. It reuses the fields in which a rate limit's bucket holds this
     /// node's share (lease), its unspent tokens, and what may be admitted without a report.
     pub(crate) fn set_used_by_others(&self, window: u64, window_start: u64, others: u64) {
-        self.lease_balance.store(window_start, Relaxed);
+        self.lease_balance.store(window_start, Release);
         self.lease.store(others, Relaxed);
         let _ = self.watch.fetch_update(Relaxed, Relaxed, |watch| Some(with_unreported_until(watch, window)));
+    }
+
+    /// Returns the `window_start` that was stored with the usage of other nodes. Usage that is read afterwards is not from before it.
+    pub(crate) fn quota_window_start(&self) -> u64 {
+        self.lease_balance.load(Acquire)
     }
 
     /// Atomically replaces the tick at which the bucket is full by the result of `next`.
@@ -472,4 +473,13 @@ impl BucketCell {
 
 fn with_unreported_until(watch: u64, time: u64) -> u64 {
     watch & !(UNREPORTED_TIME << UNREPORTED_SHIFT) | (time & UNREPORTED_TIME) << UNREPORTED_SHIFT
+}
+
+/// Identifies a quota's window by the upper bits of its clock. Ticks have 56 bits, and the clocks of two windows are at least 2³³ apart.
+fn window_bits(time: u64) -> u64 {
+    time << LAST_TICK.leading_zeros() & !OWN_USAGE
+}
+
+fn usage_in(packed: u64, time: u64) -> u64 {
+    if packed & !OWN_USAGE == window_bits(time) { packed & OWN_USAGE } else { 0 }
 }

@@ -32,6 +32,7 @@ impl Limiter {
         let Some((cell, state)) = own else { return };
         cell.count_admitted(cost);
         if policy.is_quota() {
+            cell.update_own_usage(time, |used| used.saturating_add(cost).min(debt_max));
             self.mark_quota_used(check, cell);
         } else if policy.is_leased() {
             cell.charge_lease(now, cost);

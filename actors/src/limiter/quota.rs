@@ -169,19 +169,15 @@ impl WindowClock {
 
     /// Returns the quota usage that a key's bucket has counted in this time window, or `None` if the usage belongs to a later window.
     pub(super) fn counts_of(&self, cell: &BucketCell) -> Option<QuotaCounts> {
-        // Read the pending tokens first: a request that is decided in between is briefly counted too low, and never too
-        // high.
-        let pending = cell.pending();
-        let used = cell.bucket().debt(self.frozen_tick);
-        if used >= self.distance() {
+        if cell.bucket().debt(self.frozen_tick) >= self.distance() {
             return None;
         }
-        let used = used.saturating_sub(pending);
-        if cell.others_window() != self.number() {
-            return Some(QuotaCounts { window_start: WindowStart::new(self.begins), own: used, others: 0 });
-        }
-        let others = cell.packed_lease().0;
-        Some(QuotaCounts { window_start: WindowStart(cell.lease_balance().0), own: used.saturating_sub(others), others })
+        let (window_start, others) = if cell.others_window() == self.number() {
+            (WindowStart(cell.quota_window_start()), cell.packed_lease().0)
+        } else {
+            (WindowStart::new(self.begins), 0)
+        };
+        Some(QuotaCounts { window_start, own: cell.own_usage(self.frozen_tick), others })
     }
 
     /// Merges quota usage that another node reports: what other nodes have used, and what this node had used before it was restarted.
@@ -193,16 +189,18 @@ impl WindowClock {
         }
         let time = self.frozen_tick;
         let most = self.frozen_tick + self.distance() - 1;
-        let own = reported.own.min(self.distance());
+        let own = reported.own.min(self.distance() - 1);
         let others = reported.others.min(self.distance());
         if reported.window_start > current.window_start {
-            // An operator has reset the key.
+            // An operator has reset the key. The usage comes first, so that the old one is never reported as that after the reset.
+            cell.update_own_usage(time, |_| own);
             cell.set_used_by_others(self.number(), reported.window_start.0, others);
             cell.update_full_at(|_| (time + own + others).min(most));
             return true;
         }
         let others = others.max(current.others);
-        let more = others - current.others + own.saturating_sub(current.own);
+        let own_before = cell.update_own_usage(time, |used| used.max(own));
+        let more = others - current.others + own.saturating_sub(own_before);
         cell.set_used_by_others(self.number(), reported.window_start.0, others);
         cell.update_full_at(|before| (before.max(time) + more).min(most));
         more > 0

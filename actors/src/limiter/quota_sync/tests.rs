@@ -1,5 +1,7 @@
 #![expect(clippy::disallowed_methods, reason = "an instant to count from")]
 
+mod threads;
+
 use crate::limiter::{KeyHash, LimitCheck, LimitPolicy, Limiter, LimiterOptions, OutgoingMessages, ShardSync, table::SHARD_BITS};
 use cluster::{
     limits::{KeyOwners, LimitMessage},
@@ -256,7 +258,7 @@ fn requests_that_something_else_refuses_use_no_quota() {
         scene.run_for(10, nothing);
     }
     assert_eq!(scene.left(0), 90);
-    assert!(scene.left_on_each_node()[2] >= 86, "at most one token was pending at a time");
+    assert_eq!(scene.left_on_each_node()[2], 87);
 }
 
 /// Nodes are restarted one after the other, with their saved counts or without, while no requests come.

@@ -2,10 +2,10 @@
 
 use crate::{
     h1::{Decoder, Fields, Framing, Head, Io, Wire},
+    net::TcpStream,
     wait::within,
 };
 use std::{io, net::SocketAddr};
-use tokio::net::{TcpSocket, TcpStream};
 
 pub struct Caller {
     pub wire: Wire,
@@ -54,16 +54,12 @@ impl Caller {
 
     /// Connects with a small receive buffer, so that a sender soon blocks when nothing is read.
     pub async fn connect_narrow(address: SocketAddr) -> Self {
-        let socket = TcpSocket::new_v4().expect("a socket");
-        socket.set_recv_buffer_size(4 * 1024).expect("a small buffer");
-        Self::of(within("a connection", socket.connect(address)).await.expect("the address is listened at"))
+        Self::of(within("a connection", TcpStream::connect_narrow(address)).await.expect("the address is listened at"))
     }
 
     /// Connects so that dropping this resets the connection, as when a program is killed.
     pub async fn connect_abrupt(address: SocketAddr) -> Self {
-        let socket = TcpSocket::new_v4().expect("a socket");
-        socket.set_zero_linger().expect("a socket of TCP");
-        Self::of(within("a connection", socket.connect(address)).await.expect("the address is listened at"))
+        Self::of(within("a connection", TcpStream::connect_abrupt(address)).await.expect("the address is listened at"))
     }
 
     /// Connects to `address`. Returns `None` if nothing listens there.
@@ -72,7 +68,6 @@ impl Caller {
     }
 
     fn of(stream: TcpStream) -> Self {
-        stream.set_nodelay(true).expect("a socket of TCP");
         let local = stream.local_addr().expect("a connected socket has an address");
         Self { wire: Wire::new(Box::new(stream)), local }
     }

@@ -1,6 +1,6 @@
 //! Temporary certificates in a temporary folder, and TLS clients and servers that use them.
 
-use crate::{caller::Caller, wait::within};
+use crate::{caller::Caller, net::TcpStream, wait::within};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, crypto::aws_lc_rs::default_provider, server::WebPkiClientVerifier};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
@@ -10,7 +10,6 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub struct Authority {
@@ -178,7 +177,6 @@ impl Authority {
 
 pub async fn tls(connector: TlsConnector, address: SocketAddr, name: &str) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
     let stream = within("a connection", TcpStream::connect(address)).await?;
-    stream.set_nodelay(true)?;
     let name = ServerName::try_from(name.to_string()).expect("a name");
     within("a handshake", connector.connect(name, stream)).await
 }

@@ -1,10 +1,12 @@
 //! A cluster of real nodes on loopback, with certificates as `shoal cluster init` and `token` make them.
-//!
-//! Each node has its own runtime, so that a test can end it like a killed process.
 
+mod runner;
+
+use self::runner::NodeRunner;
 use crate::{
     caller::{Answer, ask},
-    gateway, ports,
+    clock::{self, wall_time},
+    gateway,
     wait::{PATIENCE, eventually, eventually_some, look_for, within},
 };
 use cluster::{
@@ -27,9 +29,8 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::Duration,
 };
-use tokio::runtime::{Builder, Runtime};
 
 /// How long certificates are valid, unless a test is about that.
 const LIFE: Duration = Duration::from_secs(60 * 60);
@@ -69,7 +70,7 @@ pub struct Seat {
 pub struct Node {
     pub name: String,
     running: Option<Arc<RunningNode>>,
-    runtime: Option<Runtime>,
+    runner: NodeRunner,
 }
 
 impl Cluster {
@@ -80,7 +81,7 @@ impl Cluster {
 
     /// Creates a cluster whose certificates are valid for `life`, with a keyring derived from `secret`.
     pub fn called(name: &str, life: Duration, secret: u8) -> Self {
-        let root = RootAuthority::create(name, now()).expect("a root");
+        let root = RootAuthority::create(name, wall_time()).expect("a root");
         let keyring = keyring(secret);
         Self { folder: tempfile::tempdir().expect("a folder"), name: name.into(), root, life, keyring }
     }
@@ -147,20 +148,20 @@ impl Cluster {
     }
 
     pub fn signer(&self, region: &str) -> RegionAuthority {
-        self.root.create_region_authority(&self.name, region, self.life, now()).expect("an authority")
+        self.root.create_region_authority(&self.name, region, self.life, wall_time()).expect("an authority")
     }
 
     fn enrol(&self, seat: &Seat, signer: &RegionAuthority) {
         let authority = CertificateSigner::open(&self.name, signer).expect("its own authority");
         let memory = memory(seat.state_dir());
-        memory.keep_credentials(&authority.issue_first(&seat.name, now()).expect("a certificate")).expect("it can be written");
+        memory.keep_credentials(&authority.issue_first(&seat.name, wall_time()).expect("a certificate")).expect("it can be written");
         memory.keep_keyring(&self.keyring).expect("it can be written");
     }
 
     /// A join token as `shoal cluster token` prints it on this node.
     pub fn token(&self, by: &Seat, region: &str, expires: Duration) -> config::Secret {
         let desk = EnrolmentServer::new(self.name.clone(), Arc::new(memory(by.state_dir())));
-        let token = desk.create_join_token(region, JoinRole::Member, now() + expires, rand(region, expires));
+        let token = desk.create_join_token(region, JoinRole::Member, wall_time() + expires, rand(region, expires));
         token.expect("a node that can sign can make tokens").reveal()
     }
 }
@@ -168,10 +169,6 @@ impl Cluster {
 /// Makes the tokens of one test differ.
 fn rand(region: &str, expires: Duration) -> u64 {
     region.len() as u64 + expires.as_nanos() as u64
-}
-
-fn now() -> SystemTime {
-    SystemTime::now()
 }
 
 fn keyring(secret: u8) -> Keyring {
@@ -230,10 +227,12 @@ impl Seat {
         self
     }
 
-    /// Extends the node's timeouts for other members and for the region's cache, so that a busy machine does not affect the test. The
-    /// simulator tests the real timeouts.
+    /// Extends the node's timeouts for other members and for the region's cache, so that a busy machine does not affect the test. On a
+    /// paused clock the node keeps its real timeouts.
     pub fn with_long_waits(mut self) -> Self {
-        self.given.extra_answer_time = EXTRA_ANSWER_TIME;
+        if !clock::is_paused() {
+            self.given.extra_answer_time = EXTRA_ANSWER_TIME;
+        }
         self
     }
 
@@ -254,7 +253,7 @@ impl Seat {
     }
 
     pub async fn start(&self) -> Node {
-        self.start_on(Arc::new(RealWorld::new())).await
+        self.start_on(crate::world()).await
     }
 
     /// Starts the node in the given `World`, which provides its clock, network and disk.
@@ -266,25 +265,18 @@ impl Seat {
     }
 
     pub async fn try_start(&self) -> Result<Node, StartError> {
-        self.try_start_on(Arc::new(RealWorld::new())).await
+        self.try_start_on(crate::world()).await
     }
 
     async fn try_start_on(&self, world: Arc<dyn World>) -> Result<Node, StartError> {
         let mut gateway = gateway::read(&self.text()).unwrap_or_else(|problems| panic!("{problems}\nin\n{}", self.text()));
         gateway.cache.wait += self.given.extra_answer_time;
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-        let started = runtime.spawn(node::lifecycle::startup::start_with_options(world, gateway, self.given.clone()));
-        let started = within("the start of a node", started).await.expect("a start does not panic");
-        match started {
-            Ok(running) => {
-                crate::admin_schemas::watch(&running);
-                Ok(Node { name: self.name.clone(), running: Some(Arc::new(running)), runtime: Some(runtime) })
-            }
-            Err(error) => {
-                runtime.shutdown_background();
-                Err(error)
-            }
-        }
+        let mut runner = NodeRunner::new();
+        let started = runner.spawn(node::lifecycle::startup::start_with_options(world, gateway, self.given.clone()));
+        let running = within("the start of a node", started).await.expect("a start does not panic")?;
+        runner.find_host(running.admin_address().expect("the text turns [admin] on"));
+        crate::admin_schemas::watch(&running);
+        Ok(Node { name: self.name.clone(), running: Some(Arc::new(running)), runner })
     }
 }
 
@@ -379,21 +371,20 @@ impl Node {
     pub async fn drained(mut self, wait: Duration, bound: Duration) {
         let addresses = self.addresses();
         let running = self.running.take().expect("it runs");
-        let runtime = self.runtime.take().expect("it runs");
         let running = Arc::into_inner(running).expect("no other reference is left");
-        let left = runtime.spawn(async move {
+        let left = self.runner.spawn(async move {
             running.shutdown_requested().await;
             running.drain(wait, bound).await
         });
         within("the end of a node", left).await.expect("a drain does not panic");
-        end(runtime, addresses).await;
+        self.runner.end(addresses).await;
     }
 
     /// Stops the node as if its process were killed. When this returns, another node can open its state directory.
     pub async fn kill(mut self) {
         let addresses = self.addresses();
         drop(self.running.take());
-        end(self.runtime.take().expect("it runs"), addresses).await;
+        self.runner.end(addresses).await;
     }
 
     /// The addresses on which the node listens for callers and peers.
@@ -405,9 +396,9 @@ impl Node {
     pub async fn freeze(&self) -> std::sync::mpsc::Sender<()> {
         let (thaw, thawed) = std::sync::mpsc::channel::<()>();
         let (stands, still) = tokio::sync::oneshot::channel();
-        let runtime = self.runtime.as_ref().expect("it runs");
+        assert!(!clock::is_paused(), "only a node on the real clock has a thread to freeze");
         // This blocks the runtime's only thread.
-        runtime.spawn(async move { stands.send(()).is_ok() && thawed.recv().is_ok() });
+        self.runner.spawn(async move { stands.send(()).is_ok() && thawed.recv().is_ok() });
         within("a node that stands still", still).await.expect("it is told before the thread is kept");
         thaw
     }
@@ -418,19 +409,6 @@ impl Drop for Node {
         if let Some(running) = &self.running {
             crate::failure::print_timeline(running);
         }
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
-/// Shuts down a node's runtime and reserves its `addresses`. Its peers keep connecting to them, so no other test may get them.
-async fn end(runtime: Runtime, addresses: Vec<SocketAddr>) {
-    let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(PATIENCE)).await;
-    ended.expect("a runtime ends");
-    for address in addresses {
-        // This fails only if another test has been given the port in this very moment.
-        let _ = ports::keep(address);
     }
 }
 

@@ -1,7 +1,6 @@
 //! A node on loopback, started from the text of a configuration.
 
 use config::{LoadResult, OsSource};
-use data_plane::world::RealWorld;
 use node::{RunningNode, StartError};
 use std::{
     net::SocketAddr,
@@ -37,7 +36,11 @@ impl Gateway {
 
     pub async fn try_start(text: &str) -> Result<Self, StartError> {
         let gateway = read(text).unwrap_or_else(|problems| panic!("{problems}\nin\n{}", whole(text)));
-        let running = node::start(Arc::new(RealWorld::new()), gateway).await?;
+        let running = node::start(crate::world(), gateway).await?;
+        if crate::clock::is_paused() {
+            // This ends when all tasks wait, so all actors have started.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         Ok(Self::of(running))
     }
 

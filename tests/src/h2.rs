@@ -5,10 +5,10 @@
 
 use crate::{
     h1::{Io, Wire},
+    net::{TcpListener, TcpStream},
     wait::within,
 };
 use std::{io, net::SocketAddr};
-use tokio::net::{TcpListener, TcpStream};
 
 pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
@@ -105,7 +105,6 @@ impl Framed {
     /// Like `connect`, with the given HTTP/2 settings.
     pub async fn connect_with(address: SocketAddr, settings: &[(u16, u32)]) -> Self {
         let stream = within("a connection", TcpStream::connect(address)).await.expect("the gateway listens");
-        stream.set_nodelay(true).expect("a socket of TCP");
         Self::over(Box::new(stream), settings).await
     }
 
@@ -122,7 +121,6 @@ impl Framed {
     /// Accepts the next connection as an endpoint, without sending settings.
     pub async fn accept(listener: &TcpListener) -> Self {
         let (stream, _) = within("a connection", listener.accept()).await.expect("a listener that is open");
-        stream.set_nodelay(true).expect("a socket of TCP");
         let mut framed = Self { wire: Wire::new(Box::new(stream)) };
         while framed.wire.buffer.len() < PREFACE.len() {
             assert!(within("a preface", framed.wire.fill()).await.expect("the gateway says hello") > 0);

@@ -1,6 +1,10 @@
 //! A proper HTTP/2 client and endpoint on hyper, with trailers, as gRPC needs them.
 
-use crate::{h1::Io, wait::within};
+use crate::{
+    h1::Io,
+    net::{TcpListener, TcpStream},
+    wait::within,
+};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Empty, Full, combinators::UnsyncBoxBody};
@@ -17,11 +21,7 @@ use std::{
     sync::{Arc, Mutex},
     task::{Context, Poll},
 };
-use tokio::{
-    net::{TcpListener, TcpStream},
-    sync::mpsc,
-    task::JoinHandle,
-};
+use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_rustls::TlsAcceptor;
 
 pub type AnyBody = UnsyncBoxBody<Bytes, Infallible>;
@@ -59,7 +59,6 @@ impl H2Caller {
     /// Connects with HTTP/2 over cleartext TCP, by prior knowledge.
     pub async fn connect(address: SocketAddr) -> Self {
         let stream = within("a connection", TcpStream::connect(address)).await.expect("the gateway listens");
-        stream.set_nodelay(true).expect("a socket of TCP");
         Self::over(stream).await
     }
 
@@ -210,7 +209,6 @@ async fn accept(
 ) {
     let mut serving = tokio::task::JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
-        let _ = stream.set_nodelay(true);
         let heads = heads.clone();
         let trailers = trailers.clone();
         let tls = tls.clone();

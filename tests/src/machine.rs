@@ -2,7 +2,6 @@
 
 use crate::{Gateway, gateway::read, real_world::pass_to_real, wait::until};
 use cluster::{BoxFuture, BoxStream, Disk, DiskFile, FileStamp, World, lock};
-use data_plane::world::RealWorld;
 use std::{
     collections::HashMap,
     io,
@@ -14,7 +13,7 @@ use std::{
 type Look = Box<dyn FnMut() -> Option<Duration> + Send>;
 
 pub struct Machine {
-    real: RealWorld,
+    real: Arc<dyn World>,
     files: Arc<KernelFiles>,
     look: Mutex<Option<Look>>,
     /// How far the clock is ahead of the real one.
@@ -28,7 +27,7 @@ struct KernelFiles(Mutex<HashMap<PathBuf, String>>);
 impl Machine {
     /// Starts a node from a text, as [`Gateway::start`] does.
     pub async fn start(text: &str) -> (Arc<Self>, Gateway) {
-        let machine = Arc::new(Self { real: RealWorld::new(), files: Arc::default(), look: Mutex::default(), skipped: Mutex::default() });
+        let machine = Arc::new(Self { real: crate::world(), files: Arc::default(), look: Mutex::default(), skipped: Mutex::default() });
         let gateway = read(text).unwrap_or_else(|problems| panic!("{problems}"));
         let running = node::start(machine.clone(), gateway).await.unwrap_or_else(|error| panic!("{error}"));
         until("the node watches its memory", || lock(&machine.look).is_some()).await;

@@ -5,7 +5,8 @@
 
 use crate::{
     h1::{Decoder, Fields, Framing, Head, Io, Wire, request_faults},
-    ports::{keep, listen, listen_at},
+    net::TcpListener,
+    ports::{keep, listen},
     wait::until_some,
 };
 use std::{
@@ -18,7 +19,7 @@ use std::{
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
 };
-use tokio::{net::TcpListener, task::JoinHandle};
+use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -99,7 +100,7 @@ impl Origin {
 
     /// Answers 200 at an address that can be bound again afterwards.
     pub async fn at(address: SocketAddr) -> Self {
-        let listener = until_some("the address to be free", || listen_at(address).ok()).await;
+        let listener = until_some("the address to be free", || TcpListener::at(address).ok()).await;
         Self::listening(
             listener,
             None,
@@ -125,7 +126,7 @@ impl Origin {
             let port = first.local_addr().expect("a bound listener has an address").port();
             let mut listeners = vec![first];
             // Another process may use the port at one of the addresses.
-            listeners.extend((2..=COUNT as u8).map_while(|host| keep(([127, 0, 0, host], port).into()).and_then(listen_at).ok()));
+            listeners.extend((2..=COUNT as u8).map_while(|host| keep(([127, 0, 0, host], port).into()).and_then(TcpListener::at).ok()));
             if let Ok(listeners) = <[TcpListener; COUNT]>::try_from(listeners) {
                 return listeners.map(|listener| Self::listening(listener, None, script.clone()));
             }
@@ -223,7 +224,6 @@ async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, script: Arc<Scr
     // Connections end with their origin.
     let mut serving = tokio::task::JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
-        let _ = stream.set_nodelay(true);
         let connection = log.connections.fetch_add(1, SeqCst);
         let script = script.clone();
         let log = log.clone();

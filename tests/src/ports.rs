@@ -4,13 +4,16 @@
 //! socket that is bound but not listening prevents that. Servers can still bind the port explicitly, because they also set `SO_REUSEADDR`.
 //! Only Linux allows this, so on other systems the port is released at once.
 
+use crate::{
+    memory::network::Network,
+    net::{TcpListener, bound_socket},
+};
 use std::{
     cell::RefCell,
     io,
     net::{Ipv6Addr, SocketAddr},
-    sync::Once,
 };
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpSocket;
 
 thread_local! {
     /// The sockets that reserve the current test's ports. Each test has its own thread, so they are closed when the test ends.
@@ -30,39 +33,27 @@ pub fn unused_port_of_both_families() -> u16 {
 
 /// A listener on a port that stays with the test after it is closed.
 pub fn listen() -> TcpListener {
-    listen_at(unused_address()).expect("the port is kept for this test")
+    TcpListener::at(unused_address()).expect("the port is kept for this test")
 }
 
 /// Whether loopback has more addresses than 127.0.0.1, as on Linux. If not, as on macOS, the current test is noted as skipped.
 pub fn has_more_addresses() -> bool {
-    let Err(error) = bound(([127, 100, 0, 2], 0).into()) else { return true };
+    let Err(error) = bound_socket(([127, 100, 0, 2], 0).into()) else { return true };
     crate::skipped::note("all of 127.0.0.0/8 on loopback", &error);
     false
 }
 
-/// Listens with a long backlog: a short one silently loses connections.
-pub(crate) fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
-    bound(address)?.listen(4096)
-}
-
 /// Keeps an address at which nothing listens, and returns it with its port.
 pub(crate) fn keep(address: SocketAddr) -> io::Result<SocketAddr> {
-    let socket = bound(address)?;
+    if let Some(network) = Network::of_test() {
+        return Ok(network.with_port(address));
+    }
+    let socket = bound_socket(address)?;
     let address = socket.local_addr()?;
     if cfg!(target_os = "linux") {
         KEPT.with_borrow_mut(|kept| kept.push(socket));
     }
     Ok(address)
-}
-
-fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
-    // The tests that run side by side share one process, and need more files together than the usual 1,024.
-    static RAISED: Once = Once::new();
-    RAISED.call_once(|| _ = rlimit::increase_nofile_limit(u64::MAX));
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    Ok(socket)
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@
 
 use crate::real_world::pass_to_real;
 use cluster::{BoxFuture, BoxStream, World};
-use data_plane::world::RealWorld;
 use std::{
     io,
     net::{IpAddr, SocketAddr},
@@ -39,12 +38,12 @@ impl RegionLink {
 
     /// The world of a node whose peers in the other region listen on `far`.
     pub fn world(&self, far: IpAddr) -> Arc<dyn World> {
-        Arc::new(RegionWorld { real: RealWorld::new(), far, link: self.clone() })
+        Arc::new(RegionWorld { real: crate::world(), far, link: self.clone() })
     }
 }
 
 struct RegionWorld {
-    real: RealWorld,
+    real: Arc<dyn World>,
     far: IpAddr,
     link: RegionLink,
 }

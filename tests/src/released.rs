@@ -9,7 +9,6 @@ use crate::{
     wait::eventually,
 };
 use cluster::{BoxFuture, BoxStream, World};
-use data_plane::world::RealWorld;
 use node::StartOptions;
 use std::{
     fs, io,
@@ -17,9 +16,10 @@ use std::{
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 /// The port of the service in the documents of formats 3 to 5.
 pub const BILLING_PORT: u16 = 25744;
@@ -136,7 +136,7 @@ impl ReleasedData {
         if self.source.join("site").exists() {
             copy_folder(&self.source.join("site"), &self.folder.path().join("site")).expect("a copy");
         }
-        let world = LonelyWorld { real: RealWorld::new(), begun: Instant::now(), wall, stand_ins: self.stand_ins.clone() };
+        let world = LonelyWorld { real: crate::world(), begun: Instant::now(), wall, stand_ins: self.stand_ins.clone() };
         let gateway = read_as(&self.file(), text, &[]).unwrap_or_else(|problems| panic!("{problems}"));
         let variables = [("TOKEN", TOKEN.to_string()), ("BILLING", format!("http://127.0.0.1:{BILLING_PORT}"))];
         let environment = Arc::new(variables.map(|(name, value)| (name.to_string(), value)).into());
@@ -165,7 +165,7 @@ fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
 
 /// A world with a clock of its own, in which only stand-ins can be connected to: other programs may have the ports of the former peers.
 struct LonelyWorld {
-    real: RealWorld,
+    real: Arc<dyn World>,
     begun: Instant,
     wall: SystemTime,
     stand_ins: Vec<(SocketAddr, SocketAddr)>,

@@ -1,5 +1,6 @@
 //! A mock JWT issuer on loopback. It signs the claims that a test provides, publishes its keys, and counts how often they are fetched.
 
+use crate::{clock::wall_time, net::TcpListener};
 use jsonwebtoken::{Algorithm, EncodingKey};
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::{Value, json};
@@ -9,11 +10,10 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
-    time::{SystemTime, UNIX_EPOCH},
+    time::UNIX_EPOCH,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpListener,
     task::JoinHandle,
 };
 
@@ -70,7 +70,7 @@ fn base64url(bytes: &[u8]) -> String {
 
 /// Seconds since 1970.
 pub fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_secs()
+    wall_time().duration_since(UNIX_EPOCH).expect("it is after 1970").as_secs()
 }
 
 /// Publishes keys over plain HTTP.

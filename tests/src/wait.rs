@@ -22,6 +22,9 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(180);
 const PAUSE_FIRST: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(32);
 
+/// On a paused clock a pause is free, and only the polls take time.
+const PAUSE_MAX_IN_MEMORY: Duration = Duration::from_millis(128);
+
 /// The result of `work`. Panics if it takes longer than [`PATIENCE`].
 pub async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
     timed(what, PATIENCE, work).await.unwrap_or_else(|| panic!("waited in vain for {what}"))
@@ -76,7 +79,7 @@ async fn timed<T>(what: &str, limit: Duration, work: impl Future<Output = T>) ->
     let begun = Instant::now();
     let result = timeout(limit, work).await.ok()?;
     let waited = begun.elapsed();
-    if waited > limit / 3 {
+    if waited > limit / 3 && !crate::clock::is_paused() {
         let line = format!("SLOW {} waited {waited:.0?} of {limit:?} for {what}\n", thread::current().name().unwrap_or("a test"));
         // The harness hides what `eprintln!` writes in a test that passes.
         io::stderr().write_all(line.as_bytes()).expect("standard error is open");
@@ -98,5 +101,5 @@ async fn poll<T>(mut find: impl AsyncFnMut() -> Option<T>) -> T {
 /// Sleeps, and returns the next pause.
 async fn pause_for(pause: Duration) -> Duration {
     sleep(pause).await;
-    PAUSE_MAX.min(2 * pause)
+    (2 * pause).min(if crate::clock::is_paused() { PAUSE_MAX_IN_MEMORY } else { PAUSE_MAX })
 }

@@ -6,6 +6,7 @@ use shoal_tests::{
     certificates::Authority,
     cluster::{Cluster, Node, together},
     gateway::{TOKEN, read},
+    net::{TcpListener, TcpStream},
     pebble::{EXTERNAL_KEY, Pebble},
     peers::{printed, shoal},
     ports::unused_address,
@@ -20,10 +21,7 @@ use std::{
     },
     time::Duration,
 };
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional},
-    net::{TcpListener, TcpStream},
-};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 
 const API: &str = "api.shop.test";
 
@@ -131,7 +129,7 @@ async fn a_node_alone_moves_from_a_file_to_acme_and_a_name_that_fails_holds_up_n
     assert_eq!(admin(&gateway, "POST /v1/certificates/other.test/renew").await.status, 400);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_authority_that_asks_to_wait_is_left_alone_after_a_restart_and_on_request() {
     let authority = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let asked = Arc::new(AtomicUsize::new(0));

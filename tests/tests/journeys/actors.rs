@@ -127,7 +127,7 @@ impl Trickle {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn killing_every_actor_costs_no_request() {
     let one = Origin::ok().await;
     let other = Origin::ok().await;
@@ -176,7 +176,7 @@ async fn killing_every_actor_costs_no_request() {
     assert_eq!((line("shard"), line("pool"), line("supervisor")), (Some(16), Some(2), Some(4)), "{metrics}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_tasks_of_the_node_are_restarted_and_the_access_log_goes_on() {
     let origin = Origin::ok().await;
     let folder = tempfile::tempdir().expect("a folder");
@@ -195,7 +195,7 @@ async fn the_tasks_of_the_node_are_restarted_and_the_access_log_goes_on() {
     until("its line", || std::fs::read_to_string(&log).is_ok_and(|lines| lines.contains("/afterwards"))).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_actor_that_hangs_is_shown_and_delays_no_request() {
     let origin = Origin::ok().await;
     let gateway = Gateway::start(&(format!("{ADMIN}{DRILLS}") + &in_front_of(&origin.url(), ""))).await;
@@ -223,7 +223,7 @@ async fn an_actor_that_hangs_is_shown_and_delays_no_request() {
     assert_eq!(inside.await["phase"], "serving");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nothing_can_be_broken_where_drills_are_not_allowed() {
     let origin = Origin::ok().await;
     let text = |drills: &str| format!("{ADMIN}{drills}") + &in_front_of(&origin.url(), "");
@@ -239,7 +239,7 @@ async fn nothing_can_be_broken_where_drills_are_not_allowed() {
     drill(&gateway, order).await.refuses(403, "E9016");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn places_follow_the_configuration_and_keep_their_ids() {
     let origins = [Origin::ok().await, Origin::ok().await, Origin::ok().await];
     let service = |name: &str, endpoints: &[usize], keys: &str| {
@@ -274,7 +274,7 @@ async fn places_follow_the_configuration_and_keep_their_ids() {
     check(vec!["b".into(), pool("b", 0)]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_ejection_by_the_first_requests_of_a_service_is_counted() {
     let origin = Origin::ok().await;
     let dead = shoal_tests::ports::unused_address();
@@ -290,7 +290,7 @@ async fn an_ejection_by_the_first_requests_of_a_service_is_counted() {
     assert_ne!(actors(&gateway).await["root/services/a/service"]["last"], "rest");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn among_many_services_one_that_is_seldom_used_closes_its_connections_without_actors_and_gets_them_when_it_is_busy() {
     let origin = Origin::ok().await;
     let pool = |number| if number == 200 { "pool.idle = '1s'" } else { "" };
@@ -329,7 +329,7 @@ async fn connections_that_should_be_warm_are_there_before_a_request() {
     assert_eq!((get(gateway.main(), "/").await.status, origin.connections()), (200, 3));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_an_endpoint_that_has_left_still_carries_may_end_and_does_not_stay_for_ever() {
     let origin = websocket::echoing().await;
     let other = Origin::ok().await;
@@ -342,7 +342,7 @@ async fn what_an_endpoint_that_has_left_still_carries_may_end_and_does_not_stay_
     staffed(&gateway, &["up", &format!("up/pool:{}", authority(&other))]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_leaves_stops_its_actors_even_those_that_stand_still() {
     let origin = Origin::ok().await;
     let gateway = Gateway::start(&(format!("{ADMIN}{DRILLS}") + &in_front_of(&origin.url(), ""))).await;
@@ -353,7 +353,7 @@ async fn a_node_that_leaves_stops_its_actors_even_those_that_stand_still() {
     assert_eq!(within("the end of the node", gateway.drain(Duration::ZERO, Duration::from_secs(1))).await, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_root_that_fails_again_and_again_is_named_as_the_reason_and_is_soon_back() {
     let origin = Origin::ok().await;
     let gateway = Gateway::start(&(format!("{ADMIN}{DRILLS}") + &in_front_of(&origin.url(), ""))).await;

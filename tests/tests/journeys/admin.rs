@@ -1,7 +1,7 @@
 //! The admin API, and who may use it.
 
 use serde_json::json;
-use shoal_tests::{Answer, Caller, Gateway, Origin, ask, certificates::Authority, get, in_front_of};
+use shoal_tests::{Answer, Caller, Gateway, Origin, ask, certificates::Authority, get, in_front_of, net::TcpStream};
 use std::net::SocketAddr;
 
 const ADMIN: &str = "[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n";
@@ -76,7 +76,7 @@ async fn a_page_on_the_web_gets_nowhere() {
     assert_eq!(call(address, "GET /v1/config", &[TOKEN, "origin: http://evil.test"], "").await.status, 403);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_route_is_shown_with_everything_about_it() {
     let (gateway, _origin) = gateway("").await;
     for path in ["/routes/all", "/v1/routes/all"] {
@@ -235,7 +235,7 @@ async fn connections_without_a_token_keep_no_operator_out() {
     let (gateway, _origin) = gateway("").await;
     let mut held = Vec::new();
     for _ in 0..100 {
-        held.push(tokio::net::TcpStream::connect(gateway.admin()).await.expect("the listener takes it"));
+        held.push(TcpStream::connect(gateway.admin()).await.expect("the listener takes it"));
     }
     assert_eq!(call(gateway.admin(), "GET /v1/config", &[TOKEN], "").await.status, 200);
 }

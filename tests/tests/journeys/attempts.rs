@@ -61,7 +61,7 @@ async fn a_request_that_went_well_at_once_has_no_attempts_in_its_line() {
     assert_eq!((line.get("attempts"), &line["upstream"]), (None, &origin.address.to_string().into()), "{line}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_that_failed_says_how_its_only_attempt_ended() {
     let down = unused_address().to_string();
     let silent = Origin::start(|exchange| Box::pin(exchange.silence())).await;

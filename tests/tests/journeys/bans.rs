@@ -4,7 +4,6 @@ use serde_json::{Value, json};
 use shoal_tests::{
     Answer, ask,
     cluster::{Cluster, Node, all_see_all},
-    ports::has_more_addresses,
     regions::RegionLink,
     request,
     wait::eventually,
@@ -73,7 +72,7 @@ async fn key_of(node: &Node, client: &str) -> Value {
     node.post("/v1/apikeys", json!({ "client": client })).await.json()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_address_is_banned_at_its_threshold_and_only_valid_keys_pass() {
     let cluster = Cluster::new();
     let node = seat(&cluster, "a", "eu").start().await;
@@ -113,7 +112,7 @@ async fn an_address_is_banned_at_its_threshold_and_only_valid_keys_pass() {
     assert_eq!(status(&node, "203.0.113.7").await, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_is_banned_everywhere_for_its_own_requests_and_not_for_those_with_its_revoked_key() {
     let cluster = Cluster::new();
     let node = seat(&cluster, "a", "eu").start().await;
@@ -130,7 +129,7 @@ async fn a_client_is_banned_everywhere_for_its_own_requests_and_not_for_those_wi
     assert_eq!(with(&other, "/keyed").await, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rule_in_shadow_mode_lists_a_caller_and_refuses_nothing() {
     let cluster = Cluster::new();
     let node = seat(&cluster, "a", "eu").start().await;
@@ -140,7 +139,7 @@ async fn a_rule_in_shadow_mode_lists_a_caller_and_refuses_nothing() {
     assert_eq!(status(&node, "2001:db8::7").await, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_operator_bans_a_network_and_is_told_what_is_wrong_with_an_order() {
     let cluster = Cluster::new();
     let node = seat(&cluster, "a", "eu").start().await;
@@ -161,11 +160,8 @@ async fn an_operator_bans_a_network_and_is_told_what_is_wrong_with_an_order() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn strikes_at_five_nodes_add_up_on_each_side_of_a_cut_and_a_lift_wins_afterwards() {
-    if !has_more_addresses() {
-        return;
-    }
     let cluster = Cluster::new();
     let link = RegionLink::new();
     let a = seat(&cluster, "a", "eu").start_on(link.world(US)).await;
@@ -208,7 +204,7 @@ async fn strikes_at_five_nodes_add_up_on_each_side_of_a_cut_and_a_lift_wins_afte
     until_status(&[&in_eu("f").await], "203.0.113.3", 429).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rule_with_routes_counts_and_refuses_only_there() {
     let cluster = Cluster::new();
     let rule = "[ban.teapot]\ncount = 418\nafter = '2/h'\nroutes = ['tea-*']\n";
@@ -222,7 +218,7 @@ async fn a_rule_with_routes_counts_and_refuses_only_there() {
     assert_eq!([status("/coffee").await, status("/nothing").await], [418, 404]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lone_node_has_its_bans_after_a_restart_and_starts_with_a_damaged_file() {
     let cluster = Cluster::new();
     let seat = seat(&cluster, "a", "eu");

@@ -48,7 +48,7 @@ async fn a_response_from_below_another_base_path_is_not_used() {
     assert_eq!(origin.requests().iter().map(|heard| &*heard.target).collect::<Vec<_>>(), ["/v1/a", "/v2/a"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deliveries_get_the_base_path_once_and_probes_do_not() {
     let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
     let text = format!(

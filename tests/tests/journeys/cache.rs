@@ -142,7 +142,7 @@ async fn heads_conditions_and_ranges_are_answered_from_a_stored_response() {
     assert_eq!(body(main, "/", &[]).await, "2");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_range_of_an_unknown_response_goes_to_the_endpoint_and_a_small_whole_is_fetched_afterwards() {
     let origin = Origin::start(|exchange| {
         Box::pin(async move {

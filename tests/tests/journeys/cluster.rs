@@ -8,9 +8,10 @@ use shoal_tests::{
     ports::unused_address,
     wait::until,
 };
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_of_two_regions_see_each_other_and_say_so() {
     let cluster = Cluster::new();
     let (_seats, nodes) = together(cluster.three().map(|seat| seat.with_long_waits())).await;
@@ -34,7 +35,7 @@ async fn nodes_of_two_regions_see_each_other_and_say_so() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_may_be_started_in_any_order() {
     let cluster = Cluster::new();
     let [first, b, c] = cluster.three();
@@ -49,7 +50,7 @@ async fn nodes_may_be_started_in_any_order() {
     all_see_all(&[&first, &b, &c]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn any_node_answers_for_any_member() {
     let cluster = Cluster::new();
     let (_seats, nodes) = together(cluster.three()).await;
@@ -115,7 +116,7 @@ async fn a_frozen_node_is_gone_and_is_back_when_it_goes_on() {
     all_see_all(&[&a, &b, &c]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_leaves_is_not_reported_as_failed() {
     let cluster = Cluster::new();
     let (_seats, [a, b, c]) = together(cluster.three()).await;
@@ -138,7 +139,7 @@ async fn a_node_that_leaves_is_not_reported_as_failed() {
     assert_eq!((&views["members"], &views["disagree"]), (&json!(["a", "c"]), &json!([])), "{views:#}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_drains_is_shown_to_drain() {
     let cluster = Cluster::new();
     let (_seats, [a, b, c]) = together(cluster.three()).await;
@@ -188,7 +189,7 @@ async fn a_dead_member_is_forgotten_on_demand_and_comes_back_as_a_new_life() {
     all_see_all(&[&a, &b, &c]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn configurations_that_differ_are_shown() {
     let origin = Origin::ok().await;
     let cluster = Cluster::new();
@@ -211,7 +212,7 @@ async fn configurations_that_differ_are_shown() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_finds_the_others_by_what_it_remembers_alone() {
     let cluster = Cluster::new();
     let ([_, b_seat, c_seat], [a, b, c]) = together(cluster.three()).await;
@@ -239,7 +240,7 @@ fn remembered(folder: &std::path::Path) -> usize {
     cluster::store::NodeStore::open_shared(disk, Some(folder)).map_or(0, |memory| memory.peers().len())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cluster_that_was_down_altogether_is_back_without_a_seed() {
     let cluster = Cluster::new();
     let mut seats = Vec::new();
@@ -260,7 +261,7 @@ async fn a_cluster_that_was_down_altogether_is_back_without_a_seed() {
     all_see_all(&nodes.iter().collect::<Vec<_>>()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn whatever_fails_below_the_cluster_costs_no_request_and_comes_back() {
     let origin = Origin::ok().await;
     let cluster = Cluster::new();
@@ -296,7 +297,7 @@ async fn whatever_fails_below_the_cluster_costs_no_request_and_comes_back() {
     assert!(served > 10, "{served} requests are no load");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn orders_about_the_cluster_are_checked() {
     let cluster = Cluster::new();
     let alone = cluster.enrolled("a", "eu").start().await;
@@ -327,7 +328,7 @@ async fn orders_about_the_cluster_are_checked() {
     alone.until_sees(&[("a", "alive")]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_is_told_where_the_cluster_is_while_it_runs() {
     let cluster = Cluster::new();
     let [a, b, _] = cluster.three();

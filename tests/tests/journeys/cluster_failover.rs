@@ -48,7 +48,7 @@ async fn asked(node: &Node, origins: [&Origin; 2]) -> [bool; 2] {
     std::array::from_fn(|at| origins[at].count() > before[at])
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_region_is_chosen_by_what_regions_say_and_never_against_what_was_met() {
     let own = unused_address();
     let doubtful = unused_address();

@@ -7,7 +7,7 @@ use shoal_tests::{
     get, in_front_of,
     wait::eventually,
 };
-use std::time::Instant;
+use tokio::time::Instant;
 
 const STATUS: &str = "/ratelimit/status?limit=few&key=127.0.0.1";
 
@@ -17,6 +17,8 @@ async fn limited(limit: &str) -> (Cluster, [Seat; 3], [Node; 3], Origin) {
     let origin = Origin::ok().await;
     let rest = format!("{}\n[limit.few]\n{limit}\n", in_front_of(&origin.url(), "limit = \"few\""));
     let (seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
+    // What a node admits in its first seconds is charged, but may be missing from the total that the status shows.
+    tokio::time::sleep(Duration::from_secs(3)).await;
     (cluster, seats, nodes, origin)
 }
 
@@ -31,7 +33,7 @@ async fn known(nodes: &[Node], admitted: u64) -> Vec<Value> {
     pages
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_burst_at_one_node_gets_all_that_there_is() {
     let (_cluster, _seats, nodes, origin) = limited("rate = \"40/h\"\nburst = 40").await;
     for _ in 0..50 {
@@ -40,7 +42,7 @@ async fn a_burst_at_one_node_gets_all_that_there_is() {
     assert_eq!(origin.count(), 40);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_gets_no_more_by_asking_another_node() {
     let (_cluster, _seats, nodes, origin) = limited("rate = \"3/h\"\nburst = 3").await;
     for (turn, node) in (1..).zip(&nodes) {
@@ -59,7 +61,7 @@ async fn a_caller_gets_no_more_by_asking_another_node() {
     assert!(pages.iter().all(|page| page["scope"] == "cluster" && page["cluster"]["owner"].is_string()), "{pages:#?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_limit_of_each_node_is_counted_by_each_node() {
     let (_cluster, _seats, nodes, origin) = limited("rate = \"1/h\"\nscope = \"node\"").await;
     for node in &nodes {
@@ -70,7 +72,7 @@ async fn a_limit_of_each_node_is_counted_by_each_node() {
     assert_eq!(origin.count(), 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_strict_limit_is_exact_for_callers_that_ask_all_nodes_at_once() {
     let (_cluster, _seats, nodes, origin) = limited("rate = \"5/h\"\nburst = 5\nstrict = \"cluster\"\nwait = \"5s\"").await;
     let asked: Vec<_> = (0..60).map(|caller| tokio::spawn(get(nodes[caller % 3].main(), "/"))).collect();
@@ -102,7 +104,7 @@ async fn while_the_owner_does_not_answer_a_strict_limit_with_deny_admits_no_requ
     drop(thaw);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_is_started_again_brings_no_second_limit() {
     let (_cluster, seats, nodes, origin) = limited("rate = \"3/h\"\nburst = 3").await;
     for _ in 0..3 {
@@ -122,7 +124,7 @@ async fn a_node_that_is_started_again_brings_no_second_limit() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_asked_of_limits_wrongly_is_explained() {
     let (_cluster, _seats, nodes, _origin) = limited("rate = \"3/h\"\nburst = 3").await;
     for (query, status, code) in [
@@ -155,7 +157,7 @@ fn agrees(page: &Value, served: &[Instant], restarts: usize) -> bool {
     admitted + more >= in_that_time as f64 && admitted <= (served.len() + 5 * restarts) as f64
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_the_status_says_was_admitted_is_right_after_each_node_was_started_again() {
     let (_cluster, mut seats, nodes, _origin) = limited("rate = \"36/min\"\nburst = 19").await;
     let mut nodes = Vec::from(nodes);

@@ -13,7 +13,7 @@ async fn serves(node: &Node) {
     assert_eq!(get(node.main(), "/").await.status, 200, "{}", node.name);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_serves_without_anywhere_to_remember() {
     let origin = Origin::ok().await;
     let cluster = Cluster::new();
@@ -28,7 +28,7 @@ async fn a_node_serves_without_anywhere_to_remember() {
     assert_eq!(a.metric("shoal_cluster_memory_trouble").await, 0.0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_folder_that_cannot_be_written_keeps_no_node_from_serving() {
     let origin = Origin::ok().await;
     let cluster = Cluster::new();
@@ -46,7 +46,7 @@ async fn a_folder_that_cannot_be_written_keeps_no_node_from_serving() {
     assert_eq!(b.metric("shoal_cluster_memory_trouble").await, 1.0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_remembered_and_damaged_is_left_as_it_is_and_the_node_joins_anew() {
     let origin = Origin::ok().await;
     let cluster = Cluster::new();
@@ -73,7 +73,7 @@ async fn what_is_remembered_and_damaged_is_left_as_it_is_and_the_node_joins_anew
     assert_eq!(fs::read(&file).expect("it is there"), half, "the damaged file stays");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_nodes_do_not_remember_in_one_folder() {
     let cluster = Cluster::new();
     let seat = cluster.enrolled("a", "eu");

@@ -35,7 +35,7 @@ async fn is_ready(node: &Node) -> bool {
     node.get("/readyz").await.status == 200
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_nodes_answer_keys_with_503_until_one_reaches_a_node_that_has_them() {
     let cluster = Cluster::new();
     let old = seat(&cluster, "a").start().await;
@@ -57,7 +57,7 @@ async fn new_nodes_answer_keys_with_503_until_one_reaches_a_node_that_has_them()
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restart_does_not_end_the_wait_and_an_operator_does() {
     let cluster = Cluster::new();
     let seat = seat(&cluster, "a").joins_at(unused_address());
@@ -73,7 +73,7 @@ async fn a_restart_does_not_end_the_wait_and_an_operator_does() {
     assert_eq!(node.post("/v1/force-ready", json!({})).await.json()["overridden"], false);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_needs_keys_after_a_reload_stays_ready_and_answers_them_with_503() {
     let cluster = Cluster::new();
     let old = seat(&cluster, "a").start().await;
@@ -88,13 +88,42 @@ async fn a_node_that_needs_keys_after_a_reload_stays_ready_and_answers_them_with
     eventually("the key is accepted", async || with_key(&node, &key).await.status == 200).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
+async fn nodes_that_need_no_keys_yet_report_a_seed_that_never_starts_and_an_operator_ends_their_wait() {
+    let cluster = Cluster::new();
+    let never = unused_address();
+    let seat = cluster.enrolled("a", "eu").joins_at(never);
+    let a = seat.start().await;
+    let other = cluster.enrolled("b", "eu").joins(&a);
+    let b = other.start().await;
+    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    until_problem(&a, "waiting_for_records", "a", &never.to_string()).await;
+    b.kill().await;
+    let b = other.start().await;
+    assert!(is_ready(&a).await && is_ready(&b).await);
+
+    let reload = async |seat: Seat| a.running().apply(gateway::read(&seat.text()).expect("it is valid")).await.expect("it is served");
+    reload(seat.clone().with(KEYS)).await;
+    eventually("a refusal", async || with_key(&a, "unknown").await.status == 503).await;
+    reload(seat.clone()).await;
+    eventually("a new key", async || a.post("/v1/apikeys", json!({ "client": "acme" })).await.status == 201).await;
+
+    assert_eq!(a.post("/v1/force-ready", json!({})).await.json()["overridden"], true);
+    for node in [&a, &b] {
+        node.until_page("/v1/problems", |page| !page.to_string().contains("waiting_for_records")).await;
+    }
+    let [_, key] = new_key(&a).await;
+    reload(seat.with(KEYS)).await;
+    assert_eq!(with_key(&a, &key).await.status, 200);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_node_that_has_created_a_cluster_does_not_wait_for_its_seeds() {
     let cluster = Cluster::new();
     assert!(is_ready(&cluster.founder("a", "eu").with(KEYS).joins_at(unused_address()).start().await).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_earlier_of_two_nodes_with_one_name_is_unready_and_a_revocation_names_it() {
     let cluster = Cluster::new();
     let (_seats, [a, b]) = together(["a", "b"].map(|name| seat(&cluster, name).with_long_waits())).await;
@@ -110,7 +139,7 @@ async fn the_earlier_of_two_nodes_with_one_name_is_unready_and_a_revocation_name
     assert_eq!((revoked.status, &revoked.json()["held_by"]["refused"]), (202, &json!(["b at 127.0.0.1"])));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_has_missed_a_rotation_is_unready_and_the_others_stay_ready() {
     let cluster = Cluster::new();
     let outdated = seat(&cluster, "c").start().await;

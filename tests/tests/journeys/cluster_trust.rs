@@ -3,11 +3,12 @@
 use serde_json::json;
 use shoal_tests::{
     Caller, Origin,
+    clock::wall_time,
     cluster::{Cluster, Node, Seat, all_see_all, together},
     get, in_front_of,
     wait::{eventually, until},
 };
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 const ENDS: &str = "shoal_cluster_cert_not_after_timestamp_seconds";
 const RENEWALS: &str = "shoal_cluster_certificate_renewals_total";
@@ -31,7 +32,7 @@ async fn is_not_let_in(member: &Node, stranger: &Seat, reason: &str, [to_member,
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_of_another_authority_is_refused_on_both_sides() {
     let ours = Cluster::new();
     let theirs = Cluster::new();
@@ -39,14 +40,14 @@ async fn a_node_of_another_authority_is_refused_on_both_sides() {
     is_not_let_in(&member, &theirs.enrolled("b", "eu"), "untrusted", ["there", "here"]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_with_other_secrets_is_refused_on_both_sides() {
     let cluster = Cluster::new();
     let member = cluster.enrolled("a", "eu").start().await;
     is_not_let_in(&member, &cluster.with_secrets(2).enrolled("b", "eu"), "secrets", ["here", "there"]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_of_another_cluster_is_refused_even_without_certificates() {
     let ours = Cluster::called("shop", HOUR, 1);
     let theirs = Cluster::called("shed", HOUR, 1);
@@ -54,22 +55,21 @@ async fn a_node_of_another_cluster_is_refused_even_without_certificates() {
     is_not_let_in(&member, &theirs.seat("b", "eu").insecure(), "cluster", ["here", "there"]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_certificate_has_expired_is_refused_on_both_sides() {
     let life = Duration::from_secs(3);
     let cluster = Cluster::new().in_memory();
     let member = cluster.enrolled("a", "eu").start().await;
     let brief = cluster.lasting(life).enrolled("b", "eu").start().await;
     let ends = brief.metric(ENDS).await;
-    until("the end of the certificate", || SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs_f64() > ends + 1.0)
-        .await;
+    until("the end of the certificate", || wall_time().duration_since(UNIX_EPOCH).expect("after 1970").as_secs_f64() > ends + 1.0).await;
     brief.post("/v1/members/join", json!({ "address": member.peers().to_string() })).await;
     refused(&member, "untrusted", "here").await;
     refused(&brief, "untrusted", "there").await;
     get(brief.main(), "/").await.refuses(404, "E4040");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_certificate_is_good_for_its_own_node_alone() {
     let cluster = Cluster::new();
     let folder = cluster.enrolled("a", "eu").state_dir().to_path_buf();
@@ -81,7 +81,7 @@ async fn a_certificate_is_good_for_its_own_node_alone() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_without_certificate_or_token_is_told_what_to_do() {
     let cluster = Cluster::new();
     let error = cluster.seat("a", "eu").try_start().await.err().expect("it does not start").to_string();
@@ -93,7 +93,7 @@ async fn a_node_without_certificate_or_token_is_told_what_to_do() {
     assert!(error.contains("--insecure-dev") && error.contains("loopback"), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_token_is_all_that_a_new_node_needs() {
     let cluster = Cluster::new();
     let founder = cluster.founder("a", "eu");
@@ -120,7 +120,7 @@ async fn a_token_is_all_that_a_new_node_needs() {
     all_see_all(&[&a, &b, &c]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_has_just_joined_is_ready_once_it_knows_the_keys_of_the_others() {
     let cluster = Cluster::new();
     let founder = cluster.founder("a", "eu");
@@ -141,7 +141,7 @@ async fn a_node_that_has_just_joined_is_ready_once_it_knows_the_keys_of_the_othe
     assert_eq!(lost.get(&page).await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_missed_a_change_of_the_secrets_is_a_member_again_by_a_token() {
     let cluster = Cluster::new();
     let away = cluster.enrolled("b", "eu");
@@ -156,7 +156,7 @@ async fn a_node_that_missed_a_change_of_the_secrets_is_a_member_again_by_a_token
     all_see_all(&[&a, &b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_that_missed_a_change_of_the_secrets_together_are_members_again_as_well() {
     let cluster = Cluster::new();
     let away = [cluster.enrolled("b", "eu"), cluster.enrolled("c", "eu")];
@@ -173,7 +173,7 @@ async fn nodes_that_missed_a_change_of_the_secrets_together_are_members_again_as
     all_see_all(&[&a, &b, &c]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_expired_token_lets_no_node_in() {
     let cluster = Cluster::new();
     let founder = cluster.founder("a", "eu");
@@ -186,7 +186,7 @@ async fn an_expired_token_lets_no_node_in() {
     a.until_sees(&[("a", "alive")]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn certificates_are_renewed_and_no_request_minds() {
     let origin = Origin::ok().await;
     let cluster = Cluster::called("shop", Duration::from_secs(9), 1).in_memory();
@@ -210,7 +210,7 @@ async fn certificates_are_renewed_and_no_request_minds() {
     all_see_all(&nodes).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn of_two_nodes_with_one_name_the_later_is_the_member() {
     let cluster = Cluster::new();
     let (_seats, [a, b, c]) = together(cluster.three()).await;
@@ -231,7 +231,7 @@ async fn of_two_nodes_with_one_name_the_later_is_the_member() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peer_port_bears_whatever_comes() {
     for insecure in [false, true] {
         let cluster = Cluster::new();
@@ -264,7 +264,7 @@ async fn a_peer_port_bears_whatever_comes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_mismatch_of_tls_and_plain_text_is_explained_on_both_sides() {
     let cluster = Cluster::new();
     let secured = cluster.enrolled("a", "eu").start().await;
@@ -275,7 +275,7 @@ async fn a_mismatch_of_tls_and_plain_text_is_explained_on_both_sides() {
     secured.until_sees(&[("a", "alive")]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_link_ends_with_the_certificate_that_it_was_made_with() {
     // No member can sign for its region, so neither certificate is renewed.
     let cluster = Cluster::called("shop", Duration::from_secs(9), 1).in_memory();

@@ -143,7 +143,7 @@ async fn a_caller_that_does_not_ask_gets_the_original() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_that_reads_nothing_does_not_keep_the_memory_of_a_compressor() {
     const INITIAL_WINDOW_SIZE: u16 = 4;
     // Compressed, it has still several pieces.

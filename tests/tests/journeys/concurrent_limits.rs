@@ -51,7 +51,7 @@ async fn until_admitted(address: SocketAddr) {
     eventually("a free place", async || get(address, "/").await.status == 200).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_response_holds_its_place_until_its_caller_disconnects() {
     let (gateway, origin) = limited("concurrent = 2").await;
     let first = streaming(gateway.main(), &[]).await;
@@ -64,7 +64,7 @@ async fn a_response_holds_its_place_until_its_caller_disconnects() {
     until_admitted(gateway.main()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_that_disconnects_before_the_response_gives_its_place_back() {
     let (gateway, origin) = limited("concurrent = 1").await;
     let mut caller = Caller::connect_abrupt(gateway.main()).await;
@@ -85,7 +85,7 @@ async fn requests_one_after_the_other_need_one_place() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_stream_of_http2_holds_a_place_and_grpc_is_refused_in_its_own_words() {
     let (gateway, _origin) = limited("concurrent = 1").await;
     let mut caller = H2Caller::connect(gateway.main()).await;
@@ -97,7 +97,7 @@ async fn each_stream_of_http2_holds_a_place_and_grpc_is_refused_in_its_own_words
     until_admitted(gateway.main()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_websocket_holds_its_place_until_it_is_closed() {
     let origin = websocket::echoing().await;
     let gateway = Gateway::start(&file(&origin, "concurrent = 1")).await;
@@ -108,7 +108,7 @@ async fn a_websocket_holds_its_place_until_it_is_closed() {
     until_admitted(gateway.main()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refusal_by_one_limit_takes_nothing_of_the_other() {
     let origin = slow_origin().await;
     let route = in_front_of(&origin.url(), "limit = [\"1/h burst 2 per client_ip\", \"busy\"]");
@@ -150,7 +150,7 @@ async fn places_stay_taken_when_a_reload_changes_the_limit() {
     get(gateway.main(), "/").await.refuses(429, "E4293");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_of_all_regions_count_together_and_get_the_places_of_a_killed_node() {
     let cluster = Cluster::new();
     let origin = slow_origin().await;

@@ -186,7 +186,7 @@ async fn requests_that_come_while_one_is_answered_are_answered_in_their_order() 
 }
 
 /// A connection gives its buffers back after a second. None of this is seen from outside.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_that_was_idle_for_long_goes_on_as_before() {
     let origin = Origin::echo().await;
     let authority = Authority::new();

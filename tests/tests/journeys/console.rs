@@ -253,7 +253,7 @@ async fn an_edit_outlasts_other_pages_and_is_reviewed_against_a_change_that_came
     assert_eq!(seen, "-# theirs\n+# mine\n\"\\r\\n# mine\\r\\n\"\n", "the lines end as before");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lists_are_searched_in_any_letter_case_and_a_revision_has_its_difference() {
     let origin = Origin::ok().await;
     let (gateway, _folder) = serving(&shop(&origin), "").await;

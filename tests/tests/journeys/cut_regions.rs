@@ -4,7 +4,6 @@ use serde_json::json;
 use shoal_tests::{
     Answer, ask,
     cluster::{Cluster, Node, all_see_all},
-    ports::has_more_addresses,
     regions::RegionLink,
     request,
     wait::eventually,
@@ -68,11 +67,8 @@ async fn until_answer(nodes: &[&Node], token: &str, status: u16) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn all_nodes_refuse_a_token_that_one_has_revoked() {
-    if !has_more_addresses() {
-        return;
-    }
     let cluster = Cluster::new();
     let [a, b, c] = two_regions(&cluster, &RegionLink::new()).await;
     let all = [&a, &b, &c];
@@ -84,11 +80,8 @@ async fn all_nodes_refuse_a_token_that_one_has_revoked() {
     until_answer(&all, &token, 401).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn regions_that_are_cut_apart_both_issue_tokens_and_agree_afterwards() {
-    if !has_more_addresses() {
-        return;
-    }
     let cluster = Cluster::new();
     let link = RegionLink::new();
     let [a, b, c] = two_regions(&cluster, &link).await;
@@ -124,11 +117,8 @@ async fn regions_that_are_cut_apart_both_issue_tokens_and_agree_afterwards() {
 }
 
 /// Each side makes its own keys, and the same client.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn regions_that_have_never_met_accept_each_others_tokens_once_they_do() {
-    if !has_more_addresses() {
-        return;
-    }
     let cluster = Cluster::new();
     let link = RegionLink::new();
     link.cut();

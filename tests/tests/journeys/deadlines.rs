@@ -1,27 +1,26 @@
 //! Deadlines for endpoints.
 
 use shoal_tests::{
-    Caller, Gateway, Origin, ask, get,
+    Caller, Gateway, Origin, ask,
+    clock::takes_ms,
+    get,
     http2::H2Caller,
     in_front_of, request,
     wait::{until, within},
 };
-use std::{
-    io,
-    time::{Duration, Instant},
-};
+use std::{io, time::Duration};
 
 async fn silent() -> Origin {
     Origin::start(|exchange| Box::pin(exchange.silence())).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_that_does_not_answer_in_time_is_504() {
     let origin = silent().await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "deadlines = { first_byte = \"200ms\" }")).await;
-    get(gateway.main(), "/").await.refuses(504, "E5040");
-    ask(gateway.main(), request("POST /", &["content-length: 5"], "hello")).await.refuses(504, "E5040");
-    assert_eq!(H2Caller::connect(gateway.main()).await.get("/").await.status, 504);
+    takes_ms(200, get(gateway.main(), "/")).await.refuses(504, "E5040");
+    takes_ms(200, ask(gateway.main(), request("POST /", &["content-length: 5"], "hello"))).await.refuses(504, "E5040");
+    assert_eq!(takes_ms(200, H2Caller::connect(gateway.main()).await.get("/")).await.status, 504);
     assert_eq!(origin.count(), 3, "what may have been acted on is not tried again");
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
@@ -45,16 +44,14 @@ async fn interim_answers_without_end_are_no_answer() {
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_total_bounds_everything_together() {
     let origin = silent().await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "deadlines = { total = \"200ms\", first_byte = \"10s\" }")).await;
-    let began = Instant::now();
-    get(gateway.main(), "/").await.refuses(504, "E5041");
-    assert!(began.elapsed() >= Duration::from_millis(190), "{:?}", began.elapsed());
+    takes_ms(200, get(gateway.main(), "/")).await.refuses(504, "E5041");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_total_ends_an_answer_that_never_ends() {
     let origin = Origin::start(|exchange| {
         Box::pin(async move {
@@ -71,11 +68,11 @@ async fn the_total_ends_an_answer_that_never_ends() {
     caller.send(request("GET /", &[], "")).await;
     let (head, mut body) = caller.begin().await;
     assert!(head.start.contains(" 200 "), "{}", head.start);
-    assert!(within("the end of the answer", caller.wire.body(&mut body)).await.is_err(), "it does not look whole");
+    assert!(takes_ms(1000, within("the end of the answer", caller.wire.body(&mut body))).await.is_err(), "it does not look whole");
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_total_ends_an_answer_that_never_pauses() {
     let origin = Origin::start(|exchange| {
         Box::pin(async move {
@@ -97,7 +94,7 @@ async fn the_total_ends_an_answer_that_never_pauses() {
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_that_stands_still_is_ended() {
     let origin = Origin::start(|exchange| {
         Box::pin(async move {
@@ -110,11 +107,11 @@ async fn an_answer_that_stands_still_is_ended() {
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send(request("GET /", &[], "")).await;
     let (_, mut body) = caller.begin().await;
-    assert!(within("the end of the answer", caller.wire.body(&mut body)).await.is_err());
+    assert!(takes_ms(200, within("the end of the answer", caller.wire.body(&mut body))).await.is_err());
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_route_overrides_what_its_service_says_key_by_key() {
     let origin = silent().await;
     let text = format!(
@@ -123,7 +120,7 @@ async fn a_route_overrides_what_its_service_says_key_by_key() {
         origin.url()
     );
     let gateway = Gateway::start(&text).await;
-    get(gateway.main(), "/").await.refuses(504, "E5040");
+    takes_ms(150, get(gateway.main(), "/")).await.refuses(504, "E5040");
 }
 
 #[tokio::test]

@@ -92,7 +92,7 @@ fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), String::from)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn everything_that_the_document_of_the_admin_api_allows_has_an_answer() {
     let (cluster, origin) = (Cluster::new(), Origin::ok().await);
     let rest = format!("[auth.partner]\ntype = \"api_key\"\n{}", in_front_of(&origin.url(), "limit = [\"5/s per client_ip\"]"));

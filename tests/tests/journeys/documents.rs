@@ -11,9 +11,10 @@ mod trials;
 use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Caller, Origin,
+    clock::wall_time,
     cluster::{Cluster, Node, Seat, all_see_all, together},
     get,
-    ports::{has_more_addresses, unused_address},
+    ports::unused_address,
     regions::RegionLink,
     wait::{eventually, until},
 };
@@ -82,7 +83,7 @@ async fn under_load<T>(nodes: &[Node; 3], path: &str, work: impl Future<Output =
     (done, failed)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_is_tried_on_one_node_and_then_served_by_all_without_a_failed_request() {
     let cluster = Cluster::new();
     let old = Origin::saying("200 OK", "old").await;
@@ -108,26 +109,22 @@ async fn a_change_is_tried_on_one_node_and_then_served_by_all_without_a_failed_r
     assert_eq!(applied(&nodes[1], "shop", &forwarding(&new.url())).await["stored"], false, "equal content makes no revision");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn changes_go_on_while_links_end_with_their_certificates() {
-    if !has_more_addresses() {
-        return;
-    }
     let cluster = Cluster::called("shop", Duration::from_secs(15), 1).in_memory();
     let seats = [cluster.founder("a", "eu"), cluster.enrolled("b", "eu"), cluster.founder("c", "us")];
     let nodes = start(&seats.map(|seat| seat.with(&own_file("trial = [\"node 1s\"]"))), &RegionLink::new()).await;
     let expires = Duration::from_secs_f64(nodes[2].metric("shoal_cluster_cert_not_after_timestamp_seconds").await);
-    for version in (0..100).take_while(|_| UNIX_EPOCH.elapsed().expect("a date after 1970") < expires + Duration::from_secs(2)) {
+    for version in
+        (0..100).take_while(|_| wall_time().duration_since(UNIX_EPOCH).expect("a date after 1970") < expires + Duration::from_secs(2))
+    {
         let report = applied(&nodes[0], "shop", &saying("shop", &version.to_string())).await;
         assert_eq!(report["stored"], true, "{report}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dead_port_reaches_no_node_and_failing_requests_reach_only_one() {
-    if !has_more_addresses() {
-        return;
-    }
     let cluster = Cluster::new();
     let good = Origin::ok().await;
     let bad = Origin::saying("500 Internal Server Error", "no").await;
@@ -175,7 +172,7 @@ fn forwarding_within(endpoint: &str, first_byte: &str) -> String {
     forwarding(endpoint).replace("[[route]]", &format!("deadlines.first_byte = \"{first_byte}\"\n[[route]]"))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_that_hangs_fails_the_trial_and_its_timeouts_do_not_fail_the_next_one() {
     let cluster = Cluster::new();
     let good = Origin::ok().await;
@@ -195,7 +192,7 @@ async fn an_endpoint_that_hangs_fails_the_trial_and_its_timeouts_do_not_fail_the
     under_open_load(&nodes, "/shop/a", changes).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_that_replaces_a_hanging_endpoint_passes_while_its_requests_time_out() {
     let cluster = Cluster::new();
     let good = Origin::ok().await;
@@ -209,7 +206,7 @@ async fn a_change_that_replaces_a_hanging_endpoint_passes_while_its_requests_tim
     assert_eq!(under_open_load(&nodes, "/shop/a", mended).await["trial"][0]["judged"], true);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_trial_goes_on_at_the_node_that_has_the_requests_and_fails_there_for_answers_400() {
     let cluster = Cluster::new();
     let good = Origin::ok().await;
@@ -222,7 +219,7 @@ async fn a_trial_goes_on_at_the_node_that_has_the_requests_and_fails_there_for_a
     assert_eq!(get(nodes[0].main(), "/shop/a").await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refusals_that_the_impact_foretells_or_the_operator_accepts_pass_the_trial() {
     let cluster = Cluster::new();
     let nodes = three(&cluster, "trial = [\"node 1s\"]").await;
@@ -236,7 +233,7 @@ async fn refusals_that_the_impact_foretells_or_the_operator_accepts_pass_the_tri
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_trial_ends_when_either_of_its_nodes_dies() {
     for dies in [0, 1] {
         let cluster = Cluster::new();
@@ -263,7 +260,7 @@ async fn a_trial_ends_when_either_of_its_nodes_dies() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn of_two_operators_who_change_a_document_at_once_one_is_told() {
     let cluster = Cluster::new();
     let nodes = three(&cluster, "trial = [\"node 1s\"]").await;
@@ -275,11 +272,8 @@ async fn of_two_operators_who_change_a_document_at_once_one_is_told() {
     assert!(served != "0" && (loser.status == 409 || loser.json()["conflict"].is_object()), "{}", loser.text());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn both_sides_of_a_cut_can_apply_and_afterwards_all_serve_the_same_and_list_the_rest() {
-    if !has_more_addresses() {
-        return;
-    }
     let cluster = Cluster::new();
     let link = RegionLink::new();
     let origin = Origin::ok().await;
@@ -314,7 +308,7 @@ async fn both_sides_of_a_cut_can_apply_and_afterwards_all_serve_the_same_and_lis
     assert_eq!(nodes[0].get("/v1/config/conflicts").await.json()["items"], json!([]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 #[expect(clippy::disallowed_methods, reason = "the test plays the operator who provides a secret")]
 async fn a_node_without_a_secret_stops_the_change_or_holds_that_document_alone_until_it_has_the_secret() {
     let cluster = Cluster::new();
@@ -354,7 +348,7 @@ async fn a_node_without_a_secret_stops_the_change_or_holds_that_document_alone_u
     assert_eq!(get(nodes[2].main(), "/a").await.fields.get("x-key"), Some("from the file"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_node_gets_a_large_document_and_its_history_and_a_restarted_one_needs_no_peer() {
     let cluster = Cluster::new();
     let [first, second, _] = cluster.three().map(|seat| seat.with(&own_file("trial = []")));

@@ -45,7 +45,7 @@ async fn a_node_without_connections_leaves_at_once() {
     assert!(Caller::try_connect(address).await.is_none(), "the listener is closed");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_in_flight_is_answered() {
     let go = Arc::new(Notify::new());
     let origin = held(go.clone()).await;
@@ -101,7 +101,7 @@ async fn idle_connections_end_and_do_not_hold_the_node() {
     h2.end().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_announced_node_still_serves_and_says_that_it_leaves() {
     let origin = Origin::ok().await;
     let gateway = Arc::new(Gateway::start(&(listener("serve = [\"health\"]") + &in_front_of(&origin.url(), ""))).await);
@@ -128,7 +128,7 @@ async fn an_announced_node_still_serves_and_says_that_it_leaves() {
     assert!(Caller::try_connect(address).await.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_newcomer_of_http_2_that_takes_its_time_is_served_once() {
     let origin = Origin::ok().await;
     let gateway = Arc::new(Gateway::start(&in_front_of(&origin.url(), "")).await);
@@ -153,7 +153,7 @@ async fn a_newcomer_of_http_2_that_takes_its_time_is_served_once() {
     assert_eq!(within("the node", left).await.expect("it leaves"), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_takes_longer_than_the_bound_is_cut_off_and_counted() {
     let origin = Origin::start(|exchange| Box::pin(exchange.silence())).await;
     let gateway = Arc::new(Gateway::start(&in_front_of(&origin.url(), "")).await);
@@ -165,7 +165,7 @@ async fn what_takes_longer_than_the_bound_is_cut_off_and_counted() {
     caller.end().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_websocket_lives_until_the_bound() {
     let origin = websocket::echoing().await;
     let gateway = Arc::new(Gateway::start(&in_front_of(&origin.url(), "")).await);

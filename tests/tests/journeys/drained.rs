@@ -87,7 +87,7 @@ async fn three() -> [Origin; 3] {
     [Origin::ok().await, Origin::ok().await, Origin::ok().await]
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn it_gets_no_new_requests_until_it_is_taken_back_and_all_nodes_show_that() {
     let origins = three().await;
     let text = service(&urls(&origins), "balance = \"round_robin\"\nslow_start = { window = \"0s\" }");
@@ -123,7 +123,7 @@ async fn it_gets_no_new_requests_until_it_is_taken_back_and_all_nodes_show_that(
     assert_eq!(shown(&gateway, drained).await["verdict"], "healthy");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_it_carries_ends_as_it_would() {
     let told = Arc::new(Semaphore::new(0));
     let slow = held_back(&told).await;
@@ -214,7 +214,7 @@ async fn an_endpoint_that_has_left_comes_back_as_a_newcomer() {
     assert_eq!(shown(&gateway, &origins[0]).await["verdict"], "healthy");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn endpoints_are_exchanged_one_after_the_other_and_no_post_fails() {
     let addresses = [unused_address(), unused_address(), unused_address()];
     let mut origins = [Origin::at(addresses[0]).await, Origin::at(addresses[1]).await, Origin::at(addresses[2]).await];
@@ -309,7 +309,7 @@ async fn an_order_says_where_it_holds_and_reaches_all_members_if_that_is_asked_f
     assert!(code == 0 && said.contains("takes requests at a, b\n") && said.contains("c has not confirmed"), "{code}: {said}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_keeps_its_last_endpoint_and_says_so() {
     let origins = [Origin::ok().await, Origin::ok().await];
     let [drained, other] = &origins;

@@ -1,9 +1,12 @@
 //! Misbehaving endpoints lead to 502, and no caller waits for them.
 
 use shoal_tests::{
-    Caller, Gateway, Origin, ask, get,
+    Caller, Gateway, Origin, ask,
+    clock::takes_ms,
+    get,
     http2::{self, H2Caller},
     in_front_of, listener,
+    net::TcpListener,
     ports::unused_address,
     request,
     wait::{eventually, until, within},
@@ -24,7 +27,7 @@ async fn an_endpoint_that_does_not_listen_is_502() {
     ask(gateway.main(), request("POST /", &["content-length: 5"], "hello")).await.refuses(502, "E5020");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_name_without_an_address_is_502() {
     let gateway = Gateway::start(&in_front_of("http://nowhere.invalid:80", "deadlines = { connect = \"2s\" }")).await;
     get(gateway.main(), "/").await.refuses(502, "E5020");
@@ -156,10 +159,10 @@ async fn what_follows_an_answer_is_not_taken_for_the_next() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_that_answers_before_it_is_asked_is_not_believed() {
     use tokio::io::AsyncWriteExt;
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("an address");
     let serving = tokio::spawn(async move {
         let mut kept = Vec::new();
@@ -192,7 +195,7 @@ async fn informational_answers_are_not_the_answer() {
     assert_eq!(caller.get("/").await.text(), "ok");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pool_that_is_full_is_503_and_says_when_to_come_back() {
     let origin = Origin::start(|exchange| Box::pin(exchange.silence())).await;
     let text = format!(
@@ -208,13 +211,13 @@ async fn a_pool_that_is_full_is_503_and_says_when_to_come_back() {
         until("the request", || origin.count() == count).await;
         busy.push(caller);
     }
-    let refused = get(gateway.main(), "/").await;
+    let refused = takes_ms(200, get(gateway.main(), "/")).await;
     refused.refuses(503, "E5030");
     assert_eq!(refused.fields.get("retry-after"), Some("1"));
     assert_eq!(origin.connections(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_waits_for_a_connection_that_is_about_to_be_free() {
     let origin = Origin::start(|exchange| {
         Box::pin(async move {
@@ -234,11 +237,11 @@ async fn a_request_waits_for_a_connection_that_is_about_to_be_free() {
     for _ in 0..8 {
         asking.spawn(async move { get(address, "/").await.status });
     }
-    assert!(asking.join_all().await.into_iter().all(|status| status == 200));
+    assert!(takes_ms(240, asking.join_all()).await.into_iter().all(|status| status == 200));
     assert_eq!(origin.connections(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pool_keeps_no_more_idle_connections_than_it_may() {
     let origin = Origin::start(|exchange| {
         Box::pin(async move {
@@ -261,7 +264,7 @@ async fn a_pool_keeps_no_more_idle_connections_than_it_may() {
     until("the others to be closed", || origin.open() <= 2).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idle_connections_to_an_endpoint_are_closed_in_time() {
     let origin = Origin::ok().await;
     let text = format!(
@@ -297,7 +300,7 @@ async fn one_endpoint_that_hangs_does_not_slow_the_others() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_to_an_endpoint_is_replaced_when_it_is_too_old() {
     let origin = Origin::ok().await;
     let text = format!(

@@ -163,7 +163,7 @@ async fn calls_beyond_the_bounds_are_refused_and_odd_values_are_counted() {
     assert_eq!(reply.header("grpc-status"), Some("12"), "only listeners that name the service have it");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_count_a_quota_together_and_operators_see_no_value_that_may_be_a_credential() {
     let text =
         serving(&[limit("daily", "quota = '2/day'", "descriptor = ['tenant', 'token', 'x_api_key'], show = ['tenant', 'x_api_key']")]);

@@ -79,7 +79,7 @@ async fn any_node_tells_what_happened_in_the_cluster_in_order() {
     assert!(notes.contains("c does not answer: it has been gone for ") && notes.contains("times are by the clock of b"), "{notes}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn renewed_certificates_drains_by_hand_and_leaving_nodes_are_events() {
     let [drained, other] = [Origin::ok().await, Origin::ok().await];
     let rest = format!(

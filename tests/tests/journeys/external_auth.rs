@@ -3,6 +3,7 @@
 use shoal_tests::{
     Answer, Caller, Exchange, Gateway, Origin, ask,
     certificates::Authority,
+    clock::takes_ms,
     get, in_front_of,
     origin::BoxFuture,
     peers::{Peer, grpc_python, serve},
@@ -283,7 +284,7 @@ async fn an_error_of_the_service_is_no_decision() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_service_holds_up_no_request_for_longer_than_it_may() {
     let sso = service(|exchange| {
         Box::pin(async move {
@@ -295,7 +296,7 @@ async fn a_slow_service_holds_up_no_request_for_longer_than_it_may() {
     })
     .await;
     let (gateway, _origin) = guarded(&sso.url(), "timeout = \"20ms\"", "").await;
-    get_with(&gateway, "cookie: slow=1\r\n").await.refuses(503, "E5037");
+    takes_ms(20, get_with(&gateway, "cookie: slow=1\r\n")).await.refuses(503, "E5037");
     // A busy machine may need several attempts within so short a time.
     eventually("a request that passes", async || get_with(&gateway, "").await.status == 200).await;
     until("the silent connection to be closed", || sso.open() <= 1).await;

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Gateway, Origin, ask,
+    clock::takes_ms,
     cluster::{Cluster, together},
     gateway::{SCRAPER, TOKEN, read},
     in_front_of,
@@ -131,7 +132,7 @@ async fn a_service_that_asks_for_a_pause_gets_it_and_the_last_one_is_always_aske
     assert_eq!((first.count(), second.count()), (1, 3));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_timeout_goes_on_only_where_the_fallback_asks_for_it() {
     for (fallback, status) in [("'second'", 504), ("{ service = 'second', after_timeout = true }", 200)] {
         let (first, second) = (Origin::start(|exchange| Box::pin(exchange.silence())).await, Origin::ok().await);
@@ -141,7 +142,7 @@ async fn a_timeout_goes_on_only_where_the_fallback_asks_for_it() {
             first.url(),
             second.url()
         );
-        assert_eq!(post(&Gateway::start(&text).await, &[], "a").await.status, status);
+        assert_eq!(takes_ms(100, post(&Gateway::start(&text).await, &[], "a")).await.status, status);
     }
 }
 

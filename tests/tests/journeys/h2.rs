@@ -102,7 +102,7 @@ async fn grpc_passes_from_end_to_end() {
     assert!(left.is_some_and(|left| left <= 10_000), "{left:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn both_sides_of_a_grpc_call_may_pause_longer_than_a_body_may() {
     let origin = H2Origin::start().await;
     let gateway = Gateway::start(&(listener("bounds = { body_idle = \"100ms\" }") + &in_front_of(&h2c(&origin), ""))).await;
@@ -378,7 +378,7 @@ async fn an_answer_that_breaks_off_resets_its_stream() {
     assert!(!caller.is_over(), "the connection is not to blame");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_that_takes_few_streams_at_once_gets_more_connections() {
     let origin = H2Origin::start_with_streams(2).await;
     let gateway = Gateway::start(&in_front_of(&h2c(&origin), "deadlines = { first_byte = \"2s\" }")).await;

@@ -10,11 +10,11 @@ use shoal_tests::{
     h2::{self, Frame, Framed, block},
     http2::{self, H2Caller},
     in_front_of,
+    net::TcpListener,
     ports::listen,
     request,
     wait::within,
 };
-use tokio::net::TcpListener;
 
 async fn before(listener: &TcpListener) -> Gateway {
     let address = listener.local_addr().expect("a bound listener has an address");
@@ -108,7 +108,7 @@ async fn callers_that_do_not_read_leave_the_streams_of_others_alone() {
     assert_eq!(reply.text(), "any?");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_that_is_silent_for_long_is_not_pinged() {
     let listener = listen();
     let gateway = before(&listener).await;

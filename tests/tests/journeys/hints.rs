@@ -27,7 +27,7 @@ fn assert_hint(record: &Value, part: &str) {
     assert!(record["hint"].as_str().is_some_and(|hint| hint.contains(part)), "no {part} in {record:#}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_record_of_a_refusal_names_the_setting_and_the_caller_is_not_told() {
     let origin = Origin::saying("403 Forbidden", "no").await;
     let app = "[[route]]\nmatch = \"/app/**\"\nservice = \"up\"\ntransparent = true\n";
@@ -51,7 +51,7 @@ async fn the_record_of_a_refusal_names_the_setting_and_the_caller_is_not_told() 
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_grpc_call_to_an_endpoint_of_http_1_says_h2c() {
     let origin = Origin::start(|exchange| Box::pin(exchange.say(b"\0\0\0\x04\0\0\0\0\0"))).await;
     let gateway = Gateway::start(&format!("{ADMIN}{}", in_front_of(&origin.url(), ""))).await;
@@ -62,7 +62,7 @@ async fn a_grpc_call_to_an_endpoint_of_http_1_says_h2c() {
     assert_hint(&admin(&gateway, "POST /v1/explain", &asked.to_string()).await.json(), "h2c://");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn large_heads_of_responses_pass_and_the_limits_are_named_as_shoals() {
     let origin = Origin::start(|exchange| {
         let (count, size) = exchange.request.target[1..].split_once('/').expect("two numbers");
@@ -82,7 +82,7 @@ async fn large_heads_of_responses_pass_and_the_limits_are_named_as_shoals() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_response_that_is_cut_off_is_not_recorded_as_a_success() {
     let origin = Origin::start(|exchange| Box::pin(exchange.answer("200 OK", "", vec![0; 32 << 20]))).await;
     for (bounds, leaves, code) in [("200ms", false, "E4082"), ("1h", true, "E4990")] {

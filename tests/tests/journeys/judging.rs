@@ -135,7 +135,7 @@ fn names(endpoints: &[Moody]) -> Vec<String> {
     endpoints.iter().map(Moody::name).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_that_fails_is_left_soon_and_comes_back_gradually() {
     for (mood, why) in [
         (Mood::Errs, "consecutive_5xx"),
@@ -213,7 +213,7 @@ async fn the_last_endpoint_is_never_left() {
     assert_eq!(shown(&gateway, &alone[0].name()).await["verdict"], "healthy");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn when_all_are_dead_callers_are_told_so() {
     let dead = [unused_address(), unused_address(), unused_address()].map(|address| address.to_string());
     let gateway = Gateway::start(&service(&dead, "health = { kind = \"tcp\", interval = \"200ms\", timeout = \"200ms\" }")).await;
@@ -228,7 +228,7 @@ async fn when_all_are_dead_callers_are_told_so() {
 
 const PROBED: &str = "interval = \"200ms\", timeout = \"200ms\", unhealthy = 2, healthy = 2";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_that_fails_its_probes_is_left_before_a_request_meets_it() {
     for mood in [Mood::FailsProbes, Mood::SaysOtherwise] {
         let endpoints = three().await;
@@ -255,7 +255,7 @@ async fn an_endpoint_that_fails_its_probes_is_left_before_a_request_meets_it() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_probe_may_only_want_a_connection() {
     let well = [Moody::new().await];
     let dead = unused_address().to_string();
@@ -265,7 +265,7 @@ async fn a_probe_may_only_want_a_connection() {
     assert!(shown["last_probe_error"]["what"].as_str().is_some_and(|said| said.contains("not connected")), "{shown}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_probe_may_ask_for_a_service_of_grpc() {
     let serving = Arc::new(AtomicBool::new(true));
     let grpc = health_v1(serving.clone()).await;
@@ -314,7 +314,7 @@ async fn health_v1(serving: Arc<AtomicBool>) -> std::net::SocketAddr {
     address
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_too_much_is_503_at_once() {
     for (keys, code) in [
         ("breaker = { max_requests = 2 }", "E5031"),
@@ -383,7 +383,7 @@ async fn load(gateway: &Gateway, count: usize) -> usize {
     callers.join_all().await.into_iter().sum()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn of_five_endpoints_two_may_fail_in_any_way_and_callers_do_not_notice() {
     let mut endpoints = Vec::new();
     for _ in 0..5 {

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Caller, Gateway, Origin, ask,
+    clock::takes_ms,
     cluster::{Cluster, Node, all_see_all, together},
     gateway::SCRAPER,
     get,
@@ -10,11 +11,7 @@ use shoal_tests::{
     in_front_of,
     wait::eventually,
 };
-use std::{
-    net::SocketAddr,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, sync::Arc};
 
 const KEYS: &str = "[auth.partner]\ntype = \"api_key\"\n[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n";
 
@@ -160,7 +157,7 @@ async fn a_key_that_is_rotated_twice_by_one_order_is_rotated_once() {
     rotate(json!({ "overlap": "2h" })).await.refuses(422, "E9043");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn guesses_of_keys_are_answered_late_and_a_key_still_passes() {
     let lone = Lone::new("", "").await;
     let (_, key) = lone.make(json!({ "client": "acme" })).await;
@@ -169,10 +166,8 @@ async fn guesses_of_keys_are_answered_late_and_a_key_still_passes() {
     for _ in 0..10 {
         caller.ask(with("guess")).await.refuses(401, "E4011");
     }
-    let begun = Instant::now();
-    caller.ask(with("guess")).await.refuses(401, "E4011");
-    assert!(begun.elapsed() >= Duration::from_secs(1), "{:?}", begun.elapsed());
-    assert_eq!(caller.ask(with(&key)).await.status, 200);
+    takes_ms(1000, caller.ask(with("guess"))).await.refuses(401, "E4011");
+    assert_eq!(takes_ms(0, caller.ask(with(&key))).await.status, 200);
 }
 
 #[tokio::test]
@@ -308,7 +303,7 @@ async fn until_answers(node: &Node, key: &str, status: u16) {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_one_node_is_told_all_nodes_know() {
     let (_cluster, _seats, nodes, _origin) = three().await;
     let made = nodes[0].post("/v1/apikeys?wait=cluster", json!({ "client": "acme" })).await.json();
@@ -359,7 +354,7 @@ async fn a_disk_that_hangs_holds_up_nothing_that_others_tell() {
     assert_eq!(kept.json()["held_by"]["nodes"], json!(2), "{}", kept.text());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn where_a_key_may_not_be_stale_an_isolated_node_does_not_take_it() {
     let cluster = Cluster::new();
     let origin = Origin::ok().await;
@@ -379,7 +374,7 @@ async fn where_a_key_may_not_be_stale_an_isolated_node_does_not_take_it() {
     show(a.main(), "GET /", &format!("x-api-key: x{key}\r\n")).await.refuses(401, "E4011");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_was_away_learns_of_revocations_and_undoes_none() {
     let (_cluster, seats, [a, b, c], _origin) = three().await;
     let made = a.post("/v1/apikeys?wait=cluster", json!({ "client": "acme" })).await.json();
@@ -453,7 +448,7 @@ async fn a_browser_may_ask_without_a_key_and_pages_read_what_they_are_allowed() 
     refused.refuses(429, "E4290");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn others_get_tokens_for_what_they_do_and_all_that_was_done_is_on_a_list() {
     let (_cluster, _seats, nodes, _origin) = three().await;
     let token = async |roles: Value| {
@@ -482,7 +477,7 @@ async fn others_get_tokens_for_what_they_do_and_all_that_was_done_is_on_a_list()
     assert!(latest["made"].as_str().is_some_and(|made| made.starts_with("/v1/apikeys/")) && page["not_whole"] == json!([]), "{page:#}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_sees_by_its_own_key_what_is_left_of_its_limits() {
     let limits = "[limit.gold]\nrate = \"100/min\"\nkey = \"client\"\nplan = \"gold\"\n[limit.silver]\nrate = \"10/min\"\nkey = \"client\"\nplan = \"silver\"\n\
                   [limit.month]\nquota = \"500/month\"\nkey = \"client\"\n[listen.main]\nbind = \"127.0.0.1:0\"\nserve = [\"ratelimit\"]\n";
@@ -509,7 +504,7 @@ async fn a_caller_sees_by_its_own_key_what_is_left_of_its_limits() {
     shown("shl_live_nobody").await.refuses(401, "E4011");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_without_a_plan_has_that_of_its_provider() {
     let limits = "[auth.trial]\ntype = \"api_key\"\nplan = \"free\"\n[limit.free]\nrate = \"2/min\"\nkey = \"client\"\nplan = \"free\"\n\
                   [limit.gold]\nrate = \"100/min\"\nkey = \"client\"\nplan = \"gold\"\n";
@@ -523,7 +518,7 @@ async fn a_client_without_a_plan_has_that_of_its_provider() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_plan_that_no_limit_is_for_is_warned_of() {
     let limits = "[limit.gold]\nrate = \"100/min\"\nkey = \"client\"\nplan = \"gold\"\n";
     let lone = Lone::new("limit = \"gold\"", limits).await;

@@ -286,7 +286,7 @@ async fn pods_are_listed_again_after_the_api_server_was_away() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_form_a_cluster_whatever_the_labels_of_their_zones_say() {
     let cluster = Cluster::new();
     let zones = [("a", "Rack.2", "Rack.2"), ("b", "AZ_1", "AZ-1"), ("c", "a_.b..c", "a--b--c"), ("d", "", "")];

@@ -5,12 +5,13 @@ use super::{
     websocket,
 };
 use shoal_tests::{Gateway, Origin, get, in_front_of};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// How long the stream of an endpoint goes on.
 const STREAM: Duration = Duration::from_millis(700);
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_counts_as_long_as_its_caller_has_waited_for_it_to_begin() {
     for kind in ["text/event-stream", "application/octet-stream"] {
         let origin = Origin::start(move |exchange| {
@@ -33,7 +34,7 @@ async fn a_stream_counts_as_long_as_its_caller_has_waited_for_it_to_begin() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_answer_that_says_how_long_it_is_counts_whole() {
     let origin = Origin::start(|exchange| {
         Box::pin(async move {

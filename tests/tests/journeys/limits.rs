@@ -1,6 +1,13 @@
 //! Rate limits on one node, and what refused callers are told.
 
-use shoal_tests::{Answer, Caller, Gateway, Origin, ask, get, http2, http2::H2Caller, in_front_of, request, wait::eventually};
+use shoal_tests::{
+    Answer, Caller, Gateway, Origin, ask,
+    clock::wall_time,
+    get,
+    http2::{self, H2Caller},
+    in_front_of, request,
+    wait::eventually,
+};
 
 async fn limited(keys: &str) -> (Gateway, Origin) {
     let origin = Origin::ok().await;
@@ -60,7 +67,7 @@ async fn a_caller_may_burst_and_is_then_refused() {
     assert_eq!(origin.count(), 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_was_used_up_comes_back() {
     let (gateway, _origin) = limited("limit = \"10/s burst 1 per client_ip\"").await;
     let mut caller = Caller::connect(gateway.main()).await;
@@ -359,7 +366,7 @@ async fn callers_are_told_when_there_is_more_and_not_when_there_is_all() {
 #[tokio::test]
 async fn a_route_may_tell_of_limits_by_older_headers() {
     let limit = "limit = \"6/min burst 2 per client_ip\"";
-    let now = || std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("a time after 1970").as_secs();
+    let now = || wall_time().duration_since(std::time::UNIX_EPOCH).expect("a time after 1970").as_secs();
     for (headers, standard, older) in
         [("[]", false, None), ("[\"x-ratelimit\"]", false, Some(0)), ("[\"ratelimit\", \"x-ratelimit-epoch\"]", true, Some(1))]
     {

@@ -12,8 +12,9 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
+use tokio::time::Instant;
 
 const ADMIN: &str = "[node]\nregion = \"west\"\nzone = \"a\"\n[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n";
 const PROBED: &str = "balance = \"round_robin\"\nslow_start = { window = \"0s\" }\nhealth = { path = \"/healthz\", interval = \"400ms\", timeout = \"400ms\", \
@@ -97,7 +98,7 @@ async fn parts<const COUNT: usize>(gateway: &Gateway, endpoints: &[Probed; COUNT
     std::array::from_fn(|at| endpoints[at].count() - before[at])
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn zone_then_region_then_elsewhere_and_back_after_a_while() {
     let endpoints = Probed::some::<3>().await;
     let [near, beside, far] = &endpoints;
@@ -118,7 +119,7 @@ async fn zone_then_region_then_elsewhere_and_back_after_a_while() {
     assert_eq!(parts(&gateway, &endpoints).await, [30, 0, 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_last_node_leaves_without_waiting() {
     let endpoints = Probed::some::<2>().await;
     let places = [endpoints[0].at("priority = 0"), endpoints[1].at("priority = 1")];
@@ -131,7 +132,7 @@ async fn the_last_node_leaves_without_waiting() {
     assert_eq!(parts(&gateway, &endpoints).await, [30, 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_the_near_ones_cannot_carry_spills_and_a_priority_goes_before_a_zone() {
     let endpoints = Probed::some::<5>().await;
     let places: Vec<String> = [
@@ -154,7 +155,7 @@ async fn what_the_near_ones_cannot_carry_spills_and_a_priority_goes_before_a_zon
     assert!(parts[..2] == [0, 0] && (1..=20).contains(&parts[4]), "{parts:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn when_too_many_are_not_well_health_is_ignored_until_they_are() {
     let endpoints = Probed::some::<5>().await;
     let places: Vec<String> = endpoints.iter().map(|endpoint| endpoint.at("zone = \"a\"")).collect();
@@ -174,7 +175,7 @@ async fn when_too_many_are_not_well_health_is_ignored_until_they_are() {
     assert_eq!(parts(&gateway, &endpoints).await[1..3], [0, 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_near_endpoint_that_is_gone_costs_no_request_before_the_first_probe() {
     let far = Probed::new().await;
     let near = format!("{{ url = \"http://{}\", zone = \"a\" }}", unused_address());
@@ -185,7 +186,7 @@ async fn a_near_endpoint_that_is_gone_costs_no_request_before_the_first_probe() 
     until_shares(&gateway, "0 100").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_is_moved_to_another_zone_asks_what_is_near_there() {
     let endpoints = Probed::some::<2>().await;
     let places = [endpoints[0].at("zone = \"a\""), endpoints[1].at("zone = \"b\"")];
@@ -199,7 +200,7 @@ async fn a_node_that_is_moved_to_another_zone_asks_what_is_near_there() {
     assert_eq!(parts(&gateway, &endpoints).await, [0, 30]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn connections_are_warm_where_requests_may_go_and_nowhere_else() {
     let endpoints = Probed::some::<4>().await;
     let [asked, fallback, weightless, withdrawn] = &endpoints;

@@ -53,7 +53,7 @@ async fn a_form_without_an_origin_counts_only_if_the_browser_says_that_it_is_the
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_logout_ends_the_websockets_and_streams_of_its_session_at_every_node_and_no_others() {
     let authority = Authority::new();
     let cluster = Cluster::new();
@@ -96,7 +96,7 @@ async fn a_logout_ends_the_websockets_and_streams_of_its_session_at_every_node_a
     assert_eq!(within("an echo", receive(&mut open[1].0.wire)).await.expect("a message").as_deref(), Some("still there"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_unreadable_cookie_is_removed_without_a_strike_and_a_session_works_at_a_banned_address() {
     let authority = Authority::new();
     let cluster = Cluster::new();

@@ -26,7 +26,7 @@ async fn after_next_refresh(visitor: &mut Visitor<'_>, issuer: &ScriptedIssuer) 
     status
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_refusal_in_any_form_ends_a_session_and_an_outage_or_a_refused_application_does_not() {
     let authority = Authority::new();
     let cluster = Cluster::new();
@@ -60,7 +60,7 @@ async fn a_refusal_in_any_form_ends_a_session_and_an_outage_or_a_refused_applica
     node.until_page("/v1/cluster/problems", |page| !is_listed(page)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_removed_role_goes_without_an_id_token_and_while_user_info_fails() {
     let authority = Authority::new();
     let issuer = ScriptedIssuer::start(json!({ "roles": ["admin"] })).await;
@@ -80,7 +80,7 @@ async fn a_removed_role_goes_without_an_id_token_and_while_user_info_fails() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_refresh_that_takes_longer_than_any_other_request_to_the_issuer_loses_no_rotated_token() {
     let authority = Authority::new();
     let issuer = ScriptedIssuer::start(json!({})).await;

@@ -55,7 +55,7 @@ async fn answering(make: fn(&str) -> (&'static str, Value)) -> Origin {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_copy_is_the_request_as_the_service_gets_it_with_the_credentials_and_the_host_of_the_mirror() {
     let present = Origin::ok().await;
     let next = Origin::saying("503 Busy", "no").await;
@@ -85,7 +85,7 @@ async fn a_copy_is_the_request_as_the_service_gets_it_with_the_credentials_and_t
     assert_eq!(next.count(), 2, "neither a write nor a refused request is copied, and no copy is retried");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bodies_are_copied_however_they_come_and_one_that_is_too_large_only_reaches_the_service() {
     let present = Origin::echo().await;
     let next = Origin::ok().await;
@@ -102,7 +102,7 @@ async fn bodies_are_copied_however_they_come_and_one_that_is_too_large_only_reac
     assert_eq!(heard, ["/chunked abc", "/empty ", "/plain abc"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn mirrors_that_hang_or_are_dead_change_no_answer_and_their_copies_stay_within_their_memory() {
     let present = Origin::ok().await;
     let hanging = Origin::start(|exchange| Box::pin(exchange.silence())).await;
@@ -123,7 +123,7 @@ async fn mirrors_that_hang_or_are_dead_change_no_answer_and_their_copies_stay_wi
     assert_eq!(usage["items"][0]["requests"], 400);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_what_the_service_answers_is_copied_beside_a_cache_and_a_queue() {
     let present = Origin::ok().await;
     let next = Origin::ok().await;
@@ -166,7 +166,7 @@ async fn two_instances_of_a_real_server_differ_only_by_noise_and_a_changed_field
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_report_has_statuses_and_kinds_of_differences_and_neither_values_nor_names_that_callers_chose() {
     fn body(target: &str, value: u8) -> Value {
         let user = target.rsplit(['/', '=']).next().unwrap_or_default();
@@ -197,7 +197,7 @@ async fn a_report_has_statuses_and_kinds_of_differences_and_neither_values_nor_n
     assert!(!report.to_string().contains("hush"), "{report}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn with_a_document_differences_are_by_operation_and_have_only_its_names() {
     let present = answering(|_| ("200 OK", json!({ "total": 1, "notes": { "alice": 1 } }))).await;
     let next = answering(|_| ("200 OK", json!({ "total": 2, "notes": { "alice": 2 } }))).await;
@@ -217,7 +217,7 @@ async fn with_a_document_differences_are_by_operation_and_have_only_its_names() 
     assert_eq!([&explained["rules"][0]["key"], &explained["rules"][0]["result"]], ["mirror", "copied"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_calls_of_grpc_that_fail_in_different_ways_differ() {
     let failing = async |status: u8| {
         Origin::start(move |exchange| {

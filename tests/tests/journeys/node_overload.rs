@@ -94,7 +94,7 @@ async fn a_refusal_says_when_to_return_and_uses_up_no_limit() {
     assert_eq!([get(gateway.main(), "/once").await.status, get(gateway.main(), "/once").await.status], [200, 429]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn operators_are_told_when_it_began_why_and_when_it_ended() {
     let (machine, gateway) = Machine::start(&file(BOUND, "")).await;
     machine.uses(NO_NORMAL);
@@ -137,7 +137,7 @@ async fn silent_connections_do_not_keep_a_health_check_out() {
     assert!(metric(&gateway, "shoal_connections_refused_total{listener=\"main\",reason=\"overloaded\"}").await >= 40.0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stalled_caller_makes_room_and_a_request_that_waits_for_its_endpoint_goes_on() {
     let go = Arc::new(Notify::new());
     let origin = answering_at(go.clone(), 2).await;
@@ -242,7 +242,7 @@ async fn a_reload_changes_the_bound_and_a_stopped_node_looks_no_more() {
     assert!(!machine.look());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn workers_that_are_behind_refuse_only_while_the_file_says_so() {
     let (machine, gateway) = Machine::start(&file("", "")).await;
     gateway.reload(&file("overload = true", "")).await.expect("it is valid");
@@ -294,7 +294,7 @@ async fn check_cgroup(machine: &Machine, gateway: &Gateway, cgroup: &str, mounts
     assert_eq!(found.map(|bytes| bytes as u64 / MIB), expected, "in {cgroup} with {files:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_2_leave() {
     let (machine, gateway) = Machine::start(&file("", "")).await;
     let check = async |cgroup, files: &[(&str, &str)], expected| check_cgroup(&machine, &gateway, cgroup, V2, files, expected).await;
@@ -316,7 +316,7 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_2_leave() {
     check("0::/\n", &[("memory.max", "120M")], [100, 1000]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_1_leave() {
     let (machine, gateway) = Machine::start(&file("", "")).await;
     let check = async |cgroup, mounts: &str, files: &[(&str, &str)], expected| {

@@ -7,13 +7,13 @@ use super::{
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use config::OsSource;
-use data_plane::world::RealWorld;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use hyper::body::Frame;
 use serde_json::{Value, json};
 use shoal_tests::{
     Gateway, Origin, ask,
     certificates::Authority,
+    clock::takes_ms,
     gateway::whole,
     get,
     h2::{self, Frame as H2Frame, Framed},
@@ -28,8 +28,9 @@ use std::{
     collections::HashMap,
     path::Path,
     sync::{Arc, Mutex},
-    time::{Duration, Instant},
+    time::Duration,
 };
+use tokio::time::Instant;
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const CALLER: &str = "00f067aa0ba902b7";
@@ -238,7 +239,7 @@ async fn spans_of_calls_by_json_and_grpc_web_have_the_method_and_its_error() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_collector_is_believed_by_the_authority_that_a_variable_names() {
     let authority = Authority::new();
     let tls = authority.acceptor(&authority.issue("collector", &["localhost"]), &[]);
@@ -256,7 +257,7 @@ async fn a_collector_is_believed_by_the_authority_that_a_variable_names() {
         let text = whole(&format!("{ADMIN}[[route]]\nmatch = \"/\"\nrespond = {{ status = 204 }}\n"));
         let loaded = config::load_text(Path::new("test.toml"), &text, &OsSource::new(variables));
         let gateway = loaded.gateway.unwrap_or_else(|| panic!("{:?}", loaded.problems));
-        let gateway = Gateway::of(node::start(Arc::new(RealWorld::new()), gateway).await.expect("a node"));
+        let gateway = Gateway::of(node::start(shoal_tests::world(), gateway).await.expect("a node"));
         assert_eq!(get(gateway.main(), "/").await.status, 204);
         if is_believed {
             assert_eq!(collector.until("the spans", |sent| sent.complete).await.target, "/v1/traces");
@@ -317,7 +318,7 @@ async fn a_route_decides_last_what_its_endpoints_are_told() {
     assert_eq!(told(&gateway, &origin, &[]).await, Vec::<String>::new());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_request_has_its_spans_though_it_is_not_traced() {
     let collector = collector().await;
     let keys = "sample = \"0%\"\nheaders = { authorization = { env = \"TOKEN\" } }";
@@ -339,7 +340,7 @@ async fn a_failed_request_has_its_spans_though_it_is_not_traced() {
     assert_eq!((&*sent.target, sent.fields.get("authorization")), ("/v1/traces", Some(shoal_tests::gateway::TOKEN)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_collector_that_takes_nothing_delays_no_request_and_shows_in_metrics() {
     let origin = Origin::ok().await;
     let silent = Origin::start(|exchange| Box::pin(exchange.silence())).await;
@@ -363,11 +364,11 @@ async fn a_collector_that_takes_nothing_delays_no_request_and_shows_in_metrics()
         let text = format!("{ADMIN}{}{}", traces_to(&endpoint, "timeout = \"200ms\""), in_front_of(&origin.url(), ""));
         let gateway = Gateway::start(&text).await;
         for _ in 0..50 {
-            assert_eq!(get(gateway.main(), "/").await.status, 200);
+            assert_eq!(takes_ms(0, get(gateway.main(), "/")).await.status, 200);
         }
         let family = if is_lost { "shoal_telemetry_dropped_total" } else { "shoal_telemetry_transfers_failed_total" };
         eventually("the metric", async || sum(&numbers(&gateway).await, family, &["signal=\"traces\""]) != 0.0).await;
-        assert_eq!(get(gateway.main(), "/").await.status, 200);
+        assert_eq!(takes_ms(0, get(gateway.main(), "/")).await.status, 200);
     }
     until("the busy collector to be asked again", || busy.count() > 1).await;
     until_some("the body", || busy.requests().first().filter(|sent| sent.complete).cloned()).await;
@@ -375,7 +376,7 @@ async fn a_collector_that_takes_nothing_delays_no_request_and_shows_in_metrics()
 
 const NO_CONTENT: &str = "[[route]]\nmatch = \"/\"\nrespond = { status = 204 }\n";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_collector_that_is_away_is_not_flooded_and_the_events_say_when_it_is_back() {
     let attempts = Arc::new(Mutex::new(Vec::new()));
     let seen = attempts.clone();
@@ -406,7 +407,7 @@ async fn a_collector_that_is_away_is_not_flooded_and_the_events_say_when_it_is_b
     assert!(attempts[1] - attempts[0] >= Duration::from_secs(1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_collector_with_grpc_is_left_alone_for_as_long_as_its_retry_info_says() {
     let collector = listen();
     let endpoint = format!("http://{}", collector.local_addr().expect("an address"));
@@ -421,6 +422,6 @@ async fn a_collector_with_grpc_is_left_alone_for_as_long_as_its_retry_info_says(
     while first.next_of(h2::DATA).await.flags & h2::END_STREAM == 0 {}
     let refused = Instant::now();
     first.send(&H2Frame::new(h2::HEADERS, h2::END_HEADERS | h2::END_STREAM, stream, h2::block(&fields))).await.expect("the node reads");
-    Framed::accept(&collector).await.next_of(h2::HEADERS).await;
+    takes_ms(3000, Framed::accept(&collector)).await.next_of(h2::HEADERS).await;
     assert!(refused.elapsed() >= Duration::from_secs(3), "{:?}", refused.elapsed());
 }

@@ -149,7 +149,7 @@ async fn without_the_line_operators_are_told_which_one_would_help() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_overloaded_service_refuses_fetches_and_neither_hits_nor_what_may_be_served_stale() {
     let origin = narrow_endpoint().await;
     let route =

@@ -50,7 +50,7 @@ async fn the_line_of_a_key_that_is_not_good_any_more_says_whose_it_is() {
     assert!(!lines.iter().any(|line| line.to_string().contains("shl_live_")), "{lines:#?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_is_gone_is_named_until_an_operator_says_that_it_will_not_return() {
     let origin = Origin::ok().await;
     let rest = format!("[auth.partner]\ntype = \"api_key\"\n{}", in_front_of(&origin.url(), ""));

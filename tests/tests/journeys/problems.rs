@@ -4,6 +4,7 @@ use serde_json::Value;
 use shoal_tests::{
     Origin, ask,
     certificates::Authority,
+    clock::wall_time,
     cluster::{Cluster, Node, all_see_all},
     gateway, get,
     http2::{self, H2Caller, H2Origin},
@@ -47,7 +48,7 @@ fn troubled(authority: &Authority, origins: [&Origin; 4], calls: &H2Origin) -> S
             "[service.{name}]\nendpoints = {endpoints}\n[[route]]\nid = '{name}'\nmatch = '/{name}/**'\nservice = '{name}'\nauth = 'none'\n"
         )
     });
-    let expired = authority.issue_until("old", &["shop.test"], std::time::SystemTime::now() + Duration::from_secs(15)).toml();
+    let expired = authority.issue_until("old", &["shop.test"], wall_time() + Duration::from_secs(15)).toml();
     format!(
         "{LISTENER}{}[listen.secure]\nbind = '127.0.0.1:0'\ntls = {expired}\n\
          [telemetry]\nrequests.slow = '300ms'\notlp = {{ endpoint = 'http://{dead}', sample = '100%' }}\n\
@@ -163,7 +164,7 @@ async fn the_mistakes_of_callers_are_notes_that_name_the_setting() {
     assert!(said.contains("20 requests: the path has an encoded slash"), "{said}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_listener_that_takes_no_further_connection_is_a_problem() {
     let cluster = Cluster::new();
     let node = cluster.founder("a", "eu").with(&format!("{LISTENER}max_connections = 1\n{HELLO}")).start().await;

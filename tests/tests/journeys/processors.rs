@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 use shoal_tests::{
-    Answer, Gateway, Origin, ask, get,
+    Answer, Gateway, Origin, ask,
+    clock::takes_ms,
+    get,
     http2::{H2Caller, H2Origin, full, request as h2_request},
     in_front_of,
     peers::{self, Peer, grpc_python},
@@ -57,7 +59,7 @@ async fn a_processor_sees_the_whole_request_and_the_caller_gets_its_refusal() {
     assert_eq!((checker.count(), origin.count()), (2, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_processor_that_fails_has_the_written_outcome_and_ejects_no_endpoint_of_the_route() {
     let origin = Origin::echo().await;
     let checker = checker().await;
@@ -66,7 +68,7 @@ async fn a_processor_that_fails_has_the_written_outcome_and_ejects_no_endpoint_o
         let gateway = Gateway::start(&with_processor(&endpoint, "timeout = \"100ms\"", &origin, "")).await;
         let before = origin.count();
         for _ in 0..times {
-            get(gateway.main(), path).await.refuses(503, "E5309");
+            takes_ms(if path == "/hang" { 100 } else { 0 }, get(gateway.main(), path)).await.refuses(503, "E5309");
         }
         assert_eq!(origin.count(), before);
         for keys in ["failure = \"pass\"", "mode = \"shadow\""] {

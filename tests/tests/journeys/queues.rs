@@ -78,7 +78,7 @@ async fn scripted() -> Origin {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_message_has_its_body_and_its_caller_and_no_credential_and_a_key_counts_by_caller() {
     let origin = scripted().await;
     let key = SigningKey::new("k");
@@ -110,7 +110,7 @@ async fn a_message_has_its_body_and_its_caller_and_no_credential_and_a_key_count
     assert!(!String::from_utf8_lossy(&stored).contains(&ana[ana.len() - 40..]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn callers_that_are_not_known_share_a_key_only_if_the_route_says_so() {
     let origin = scripted().await;
     for (route, is_shared) in [("enqueue = 'q'", false), ("enqueue = { queue = 'q', id = 'header:idempotency-key' }", true)] {
@@ -120,7 +120,7 @@ async fn callers_that_are_not_known_share_a_key_only_if_the_route_says_so() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_message_that_keeps_failing_is_a_dead_letter_until_it_is_replayed_or_discarded() {
     let origin = scripted().await;
     let (gateway, _folder) = serving(&origin, "attempts = 2", "enqueue = { queue = 'q', group = 'path:name' }").await;
@@ -142,7 +142,7 @@ async fn a_message_that_keeps_failing_is_a_dead_letter_until_it_is_replayed_or_d
     admin(&gateway, "POST /v1/queues/other/pause", json!({})).await.refuses(404, "E9062");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_paused_queue_fills_up_and_keeps_its_messages_through_a_restart_and_without_its_configuration() {
     let origin = scripted().await;
     let (gateway, folder) = serving(&origin, "at_once = 1", "enqueue = 'q'").await;
@@ -166,7 +166,7 @@ async fn a_paused_queue_fills_up_and_keeps_its_messages_through_a_restart_and_wi
     assert_eq!(origin.count(), 2, "a node that leaves delivers its backlog");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn callers_do_not_wait_for_an_endpoint_which_never_has_more_than_at_once_from_all_nodes() {
     let gate = Arc::new(tokio::sync::Semaphore::new(0));
     let counts = Arc::new([0, 0].map(AtomicUsize::new));

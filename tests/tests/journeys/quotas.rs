@@ -32,7 +32,7 @@ async fn a_quota_says_what_is_left_of_it_and_when_it_is_there_again() {
     assert_eq!(origin.count(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_is_started_again_goes_on_counting() {
     let origin = Origin::ok().await;
     let folder = tempfile::tempdir().expect("a folder");
@@ -54,7 +54,7 @@ async fn a_node_that_is_started_again_goes_on_counting() {
     assert_eq!(origin.count(), 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_quota_is_one_for_all_nodes_until_an_operator_gives_a_key_a_new_start() {
     let cluster = Cluster::new();
     let origin = Origin::ok().await;
@@ -116,7 +116,7 @@ async fn admit_nothing(nodes: &[Node], origin: &Origin) {
     assert_eq!(origin.count(), 6);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_quota_that_is_used_up_stays_so_when_nodes_are_restarted_one_by_one_and_all_at_once() {
     let (_cluster, seats, [a, b, c], origin) = used_up().await;
     let mut nodes = vec![a, b, c];
@@ -136,7 +136,7 @@ async fn a_quota_that_is_used_up_stays_so_when_nodes_are_restarted_one_by_one_an
     admit_nothing(&nodes, &origin).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_is_cut_off_is_ready_after_a_while_and_knows_what_all_nodes_had_used() {
     let (_cluster, seats, nodes, origin) = used_up().await;
     for node in nodes {
@@ -148,7 +148,7 @@ async fn a_node_that_is_cut_off_is_ready_after_a_while_and_knows_what_all_nodes_
     admit_nothing(&[alone], &origin).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_quota_that_is_used_up_stays_so_when_one_disk_is_lost_and_when_all_are_and_one_backup_is_left() {
     let (cluster, seats, [a, b, c], origin) = used_up().await;
     let disk = RealWorld::new().disk();

@@ -76,7 +76,7 @@ async fn check_quotas_and_audit(data: &ReleasedData, node: &Gateway, entries: us
     assert!(audit["items"].as_array().is_some_and(|all| all.len() >= entries), "{audit}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_state_directory_of_format_1_opens_whole() {
     let data = ReleasedData::of_format(1);
     let node = data.start_at(FORMAT_1_DAY).await;
@@ -84,7 +84,7 @@ async fn a_state_directory_of_format_1_opens_whole() {
     check_quotas_and_audit(&data, &node, 17).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_state_directory_of_format_2_opens_whole() {
     let data = ReleasedData::of_format(2);
     let node = data.start_at(FORMAT_2_DAY).await;

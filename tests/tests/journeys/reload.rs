@@ -5,6 +5,7 @@ use shoal_tests::{
     Caller, Gateway, Origin,
     gateway::whole,
     get, h2, in_front_of,
+    net::TcpListener,
     wait::{eventually, until},
 };
 use std::{
@@ -131,7 +132,7 @@ async fn what_a_caller_has_used_up_stays_used_up() {
     get(gateway.main(), "/page").await.refuses(429, "E4290");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_listener_answers_and_a_removed_one_leaves() {
     let side = "[listen.side]\nbind = \"127.0.0.1:0\"\n";
     let main = "[listen.main]\nbind = \"127.0.0.1:0\"\n";
@@ -189,7 +190,7 @@ async fn a_listener_may_get_another_name() {
 
 #[tokio::test]
 async fn an_address_in_use_leaves_everything_as_it_was() {
-    let taken = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let taken = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let taken = (taken.local_addr().expect("an address"), taken);
     let gateway = Gateway::start(&answering("one")).await;
     let text = format!("[listen.main]\nbind = \"127.0.0.1:0\"\n[listen.side]\nbind = \"{}\"\n{}", taken.0, answering("two"));
@@ -290,7 +291,7 @@ impl Watched {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("shoal.toml");
         write(&path, text);
-        let world = Arc::new(data_plane::world::RealWorld::new());
+        let world = shoal_tests::world();
         let files = node::lifecycle::reload::ConfigFiles { path, environment: Default::default() };
         let loaded = files.load(&*world);
         let gateway = loaded.gateway.unwrap_or_else(|| panic!("{:?}", loaded.problems));
@@ -381,7 +382,7 @@ async fn a_file_that_comes_into_an_included_folder_is_found() {
     get(watched.gateway.main(), "/more").await.refuses(404, "E4040");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_renewed_certificate_is_noticed_by_itself() {
     let authority = shoal_tests::certificates::Authority::new();
     let successor = shoal_tests::certificates::Authority::new();

@@ -37,7 +37,7 @@ async fn until_refused(nodes: &[Node]) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rate_is_forgiven_on_all_nodes() {
     let (_cluster, _seats, nodes, origin) = limited("rate = \"3/h\"\nburst = 3").await;
     for _ in 0..3 {
@@ -95,7 +95,7 @@ impl Caller {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_that_goes_on_asking_is_admitted_again_by_all_nodes_after_each_reset() {
     for limit in ["rate = \"60/h\"\nburst = 60", "quota = \"60/month\""] {
         let (_cluster, _seats, nodes, _origin) = limited(limit).await;
@@ -116,7 +116,7 @@ async fn a_caller_that_goes_on_asking_is_admitted_again_by_all_nodes_after_each_
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_quota_that_was_reset_does_not_come_back_with_a_node_that_was_away_or_is_killed() {
     let (_cluster, seats, nodes, origin) = limited("quota = \"6/month\"").await;
     for turn in 1..=6 {

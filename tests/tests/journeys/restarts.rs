@@ -13,10 +13,8 @@ use shoal_tests::{
     processes::{ProcessNode, Release},
     wait::{PATIENCE, eventually, look_for, until, within},
 };
-use std::{
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{path::Path, time::Duration};
+use tokio::time::Instant;
 
 const ROUTE: &str = "[[route]]\nmatch = \"/**\"\nrespond = { body = \"hello\" }\n";
 
@@ -126,7 +124,7 @@ async fn acquainted(cluster: &Cluster, rest: &str) -> ([Seat; 3], [Node; 3]) {
     (seats, nodes)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_restarts_without_its_peers_names_them_as_unconfirmed_for_a_revocation_a_purge_and_a_change() {
     let cluster = Cluster::new();
     let ([seat, ..], nodes) = acquainted(&cluster, "[listen.main]\nbind = \"127.0.0.1:0\"\n[config]\nsource = \"cluster\"\n").await;
@@ -147,7 +145,7 @@ async fn a_node_that_restarts_without_its_peers_names_them_as_unconfirmed_for_a_
     assert_eq!((changed.status, names(&changed.json()["missing"])), (202, json!(["b", "c"])), "{}", changed.text());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_first_node_back_after_an_outage_admits_the_whole_limit_and_shows_the_peers_that_it_remembers() {
     let cluster = Cluster::new();
     let rest = format!("[listen.main]\nbind = \"127.0.0.1:0\"\n[limit.search]\nrate = \"20/s\"\nburst = 5\n{ROUTE}limit = \"search\"\n");
@@ -188,7 +186,7 @@ async fn the_first_node_back_after_an_outage_admits_the_whole_limit_and_shows_th
     assert_eq!(b.metric("shoal_cluster_regions{reachable=\"no\"}").await, 0.0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_has_left_while_a_node_was_down_is_not_missed_by_it() {
     let cluster = Cluster::new();
     let ([_, seat_b, _], [a, b, c]) = acquainted(&cluster, "").await;

@@ -2,6 +2,7 @@
 
 use shoal_tests::{Caller, Exchange, Gateway, Origin, ask, get, origin::BoxFuture, ports::unused_address, request};
 use std::io;
+use tokio::time::Instant;
 
 /// Closes the connection after reading the request, without a response.
 fn hangs_up(exchange: &mut Exchange) -> BoxFuture<'_, io::Result<()>> {
@@ -149,7 +150,7 @@ async fn the_last_answer_is_passed_on_where_all_are_bad() {
     assert_eq!((one.count(), other.count()), (1, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn retries_stay_within_their_budget() {
     let bad = Origin::saying("503 Service Unavailable", "no").await;
     let good = Origin::saying("503 Service Unavailable", "no").await;
@@ -159,7 +160,7 @@ async fn retries_stay_within_their_budget() {
         "retry = { statuses = [503], budget = \"0%\", budget_min = 3, backoff_min = \"0ms\", backoff_max = \"0ms\" }",
     ))
     .await;
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     for _ in 0..40 {
         assert_eq!(get(gateway.main(), "/").await.status, 503);
     }

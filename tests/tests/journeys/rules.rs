@@ -24,7 +24,7 @@ async fn order(gateway: &Gateway, line: &str, body: Value) -> Answer {
     ask(address, format!("{head}content-type: application/json\r\n\r\n{body}")).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_reaches_only_the_tenant_of_its_token_and_operators_see_which_condition_has_refused() {
     let origin = Origin::ok().await;
     let key = SigningKey::new("one");
@@ -93,7 +93,7 @@ async fn a_condition_of_the_defaults_holds_beside_a_routes_own_and_for_hits_of_t
     ask(gateway.main(), request("DELETE /", &[], "")).await.refuses(403, "E4038");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_limit_counts_only_the_requests_that_meet_its_condition_or_make_it_fail() {
     let origin = Origin::ok().await;
     let limits = recipe("rules.md", "[limit.exports]").replace("10/h", "1/h").replace("100/s", "3/h");

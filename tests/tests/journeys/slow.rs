@@ -1,7 +1,9 @@
 //! Slow callers are answered 408 where that is possible, and disconnected.
 
 use shoal_tests::{
-    Caller, Gateway, Origin, get,
+    Caller, Gateway, Origin,
+    clock::takes_ms,
+    get,
     h2::{self, Frame, Framed},
     http2::H2Caller,
     in_front_of, listener, request,
@@ -18,16 +20,11 @@ async fn bounded(bounds: &str) -> (Gateway, Origin) {
     (gateway, origin)
 }
 
-/// Fails if `work` takes so long that the default of `head_timeout` or `body_idle` could have ended it. `work` has to start that timer.
-async fn before_the_default<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_millis(9_500), work).await.expect("the setting ends it, and not its default of 10 s or more")
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_head_that_takes_too_long_is_408() {
     let (gateway, origin) = bounded("head_timeout = \"200ms\"").await;
     for begun in ["G", "GET / HTTP/1.1\r\n", "GET / HTTP/1.1\r\nhost: shop.test\r\nx-a: "] {
-        let said = before_the_default(async {
+        let said = takes_ms(200, async {
             let mut caller = Caller::connect(gateway.main()).await;
             caller.send(begun).await;
             String::from_utf8_lossy(&caller.end().await).into_owned()
@@ -40,7 +37,7 @@ async fn a_head_that_takes_too_long_is_408() {
     assert_eq!(origin.count(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_head_that_trickles_is_not_given_more_time() {
     let (gateway, _origin) = bounded("head_timeout = \"300ms\"").await;
     let mut caller = Caller::connect(gateway.main()).await;
@@ -54,12 +51,12 @@ async fn a_head_that_trickles_is_not_given_more_time() {
     assert!(!said.contains(" 200 "), "{said}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_second_head_has_as_long_as_the_first() {
     let (gateway, _origin) = bounded("head_timeout = \"200ms\", keep_alive = \"60s\"").await;
     let mut caller = Caller::connect(gateway.main()).await;
     assert_eq!(caller.get("/").await.status, 200);
-    let said = before_the_default(async {
+    let said = takes_ms(200, async {
         caller.send("GET /slow HTTP/1.1\r\n").await;
         String::from_utf8_lossy(&caller.end().await).into_owned()
     })
@@ -67,22 +64,22 @@ async fn a_second_head_has_as_long_as_the_first() {
     assert!(said.starts_with("HTTP/1.1 408 "), "{said}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_that_asks_for_nothing_is_ended() {
     let (gateway, _origin) = bounded("head_timeout = \"200ms\"").await;
-    assert_eq!(before_the_default(async { Caller::connect(gateway.main()).await.end().await }).await, b"");
+    assert_eq!(takes_ms(200, async { Caller::connect(gateway.main()).await.end().await }).await, b"");
     until("the connection to be forgotten", || gateway.connections() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_connection_is_closed_after_its_bound() {
     let (gateway, _origin) = bounded("keep_alive = \"800ms\"").await;
     let mut caller = Caller::connect(gateway.main()).await;
     assert_eq!(caller.get("/").await.status, 200);
-    assert_eq!(caller.end().await, b"", "an idle connection is closed without a word");
+    assert_eq!(takes_ms(800, caller.end()).await, b"", "an idle connection is closed without a word");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_connection_of_http_2_is_kept_as_long_as_the_bound_says() {
     let (gateway, _origin) = bounded("head_timeout = \"200ms\", keep_alive = \"1500ms\"").await;
     let mut caller = Framed::connect(gateway.main()).await;
@@ -101,14 +98,15 @@ async fn an_idle_connection_of_http_2_is_kept_as_long_as_the_bound_says() {
         }
     };
     assert_eq!(answer.stream, 3);
-    assert_eq!(caller.end().await, Some(0), "an idle connection is ended with a GOAWAY");
+    // The caller has a second to close after the GOAWAY.
+    assert_eq!(takes_ms(1500 + 1000, caller.end()).await, Some(0), "an idle connection is ended with a GOAWAY");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_of_http_2_that_asks_for_nothing_is_ended() {
     let (gateway, _origin) = bounded("head_timeout = \"200ms\"").await;
-    before_the_default(async { Framed::connect(gateway.main()).await.end().await }).await;
-    before_the_default(async {
+    takes_ms(200, async { Framed::connect(gateway.main()).await.end().await }).await;
+    takes_ms(200, async {
         let mut begun = Framed::connect(gateway.main()).await;
         // A header block that is never completed.
         let begin = Frame { flags: h2::END_STREAM, ..Frame::request(1, "GET", "/", false) };
@@ -118,18 +116,18 @@ async fn a_connection_of_http_2_that_asks_for_nothing_is_ended() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_body_that_stands_still_is_408() {
     let (gateway, origin) = bounded("body_idle = \"200ms\"").await;
     for (fields, piece) in [("content-length: 10", "hello"), ("transfer-encoding: chunked", "5\r\nhello\r\n")] {
         let mut caller = Caller::connect(gateway.main()).await;
-        before_the_default(caller.ask(request("POST /", &[fields], piece))).await.refuses(408, "E4080");
+        takes_ms(200, caller.ask(request("POST /", &[fields], piece))).await.refuses(408, "E4080");
         caller.end().await;
     }
     assert!(origin.requests().iter().all(|request| !request.complete));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_body_slower_than_its_least_rate_is_408() {
     let (gateway, _origin) = bounded("body_idle = \"5s\", body_rate_min = \"10KiB\"").await;
     let mut caller = Caller::connect(gateway.main()).await;
@@ -145,7 +143,7 @@ async fn a_body_slower_than_its_least_rate_is_408() {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), trickle).await.expect("the body is refused");
+    takes_ms(10400, tokio::time::timeout(Duration::from_secs(20), trickle)).await.expect("the body is refused");
     let said = String::from_utf8_lossy(&caller.wire.buffer).into_owned();
     assert!(said.starts_with("HTTP/1.1 408 "), "{said}");
 }
@@ -165,7 +163,7 @@ async fn endless() -> Origin {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_that_reads_nothing_is_ended() {
     let origin = endless().await;
     let gateway = Gateway::start(&(listener("bounds = { write_stall = \"400ms\" }") + &in_front_of(&origin.url(), ""))).await;
@@ -175,7 +173,7 @@ async fn a_caller_that_reads_nothing_is_ended() {
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_of_http_2_that_opens_no_window_is_ended() {
     let origin = endless().await;
     let gateway = Gateway::start(&(listener("bounds = { write_stall = \"400ms\" }") + &in_front_of(&origin.url(), ""))).await;
@@ -189,11 +187,12 @@ async fn a_caller_of_http_2_that_opens_no_window_is_ended() {
             }
         }
     };
-    shoal_tests::wait::within("the stream to be ended", ended).await;
+    // The connection looks at its responses for the first time after `head_timeout`.
+    takes_ms(10_000 + 400, shoal_tests::wait::within("the stream to be ended", ended)).await;
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unread_response_releases_its_endpoint_though_others_move() {
     let origin = endless().await;
     let quick = "[[route]]\nmatch = \"/quick\"\nrespond = { status = 200, body = \"yes\" }\n";
@@ -207,6 +206,7 @@ async fn an_unread_response_releases_its_endpoint_though_others_move() {
     let mut stream = 1;
     let goes_on = async {
         while origin.open() > 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
             stream += 2;
             caller.send(&Frame::request(stream, "GET", "/quick", false)).await.expect("the gateway reads");
             while caller.next().await.expect("the connection stays").stream != stream {}
@@ -215,20 +215,20 @@ async fn an_unread_response_releases_its_endpoint_though_others_move() {
     shoal_tests::wait::within("the endpoint to be let go", goes_on).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deadline_resets_a_stream_that_waits_for_its_window_and_leaves_the_connection() {
     let origin = endless().await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "deadlines = { total = \"2s\" }")).await;
     let mut caller = Framed::connect_with(gateway.main(), &[(INITIAL_WINDOW_SIZE, 0)]).await;
     caller.send(&Frame::request(1, "GET", "/", false)).await.expect("the gateway reads");
     let reset = async { while caller.next().await.expect("the connection stays").kind != h2::RST_STREAM {} };
-    shoal_tests::wait::within("the stream to be reset", reset).await;
+    takes_ms(2000, shoal_tests::wait::within("the stream to be reset", reset)).await;
     // The pool may have opened a spare one by now.
     until("the endpoint's connection to be closed", || origin.open() < origin.connections()).await;
     assert_eq!(gateway.connections(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_small_unread_response_ends_its_connection_though_others_move() {
     let routes = "[[route]]\nmatch = \"/text\"\nrespond = { status = 200, body = \"yes\" }\n\
                   [[route]]\nmatch = \"/nothing\"\nrespond = { status = 204 }\n";
@@ -257,18 +257,18 @@ async fn a_small_unread_response_ends_its_connection_though_others_move() {
     until("the connection to be ended", || gateway.connections() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_body_that_does_not_come_before_the_deadline_is_the_callers() {
     let origin = Origin::start(|exchange| Box::pin(async move { exchange.body().await.map(drop) })).await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "deadlines = { total = \"200ms\" }")).await;
     for _ in 0..6 {
         let mut caller = Caller::connect(gateway.main()).await;
         caller.send(request("POST /", &["content-length: 10"], "hello")).await;
-        caller.answer().await.refuses(408, "E4080");
+        takes_ms(200, caller.answer()).await.refuses(408, "E4080");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_reader_is_served_to_the_end() {
     let body: &'static str = Box::leak("0123456789abcdef".repeat(64 * 1024).into_boxed_str());
     let origin = Origin::saying("200 OK", body).await;
@@ -291,7 +291,7 @@ async fn a_slow_reader_is_served_to_the_end() {
     assert_eq!(size, body.len());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn honest_callers_are_served_beside_slow_ones() {
     let (gateway, _origin) = bounded("head_timeout = \"2s\"").await;
     let mut slow = Vec::new();
@@ -301,7 +301,7 @@ async fn honest_callers_are_served_beside_slow_ones() {
         slow.push(caller);
     }
     for _ in 0..20 {
-        assert_eq!(get(gateway.main(), "/").await.status, 200);
+        assert_eq!(takes_ms(0, get(gateway.main(), "/")).await.status, 200);
     }
     let mut h2 = H2Caller::connect(gateway.main()).await;
     assert_eq!(h2.get("/").await.status, 200);

@@ -125,7 +125,7 @@ async fn standstill(what: &str, number: impl Fn() -> u64) -> u64 {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_that_does_not_read_holds_its_endpoint_back() {
     let sent = Arc::new(AtomicU64::new(0));
     let origin = gushing(sent.clone()).await;
@@ -139,7 +139,7 @@ async fn a_caller_that_does_not_read_holds_its_endpoint_back() {
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_that_does_not_read_holds_its_caller_back() {
     let origin = Origin::start(|_| Box::pin(std::future::pending::<io::Result<()>>())).await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "max_body = \"unlimited\"")).await;

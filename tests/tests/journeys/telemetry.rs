@@ -1,7 +1,9 @@
 //! Request ids, the access log and metrics.
 
 use shoal_tests::{
-    Caller, Gateway, Origin, ask, get,
+    Caller, Gateway, Origin, ask,
+    clock::takes_ms,
+    get,
     h2::{self, Frame, Framed},
     in_front_of, listener, request,
     wait::{eventually, eventually_some, until_some},
@@ -251,7 +253,7 @@ async fn a_request_of_http_2_that_the_codec_refuses_leaves_a_line() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn many_requests_that_cannot_be_read_are_few_lines() {
     let logging = Logging::start("", &in_front_of("http://127.0.0.1:9", "")).await;
     for _ in 0..20 {
@@ -320,7 +322,7 @@ async fn requests_are_counted_by_route_method_and_status() {
     assert_eq!(series as usize, numbers.len(), "it counts its own lines");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_was_ended_or_refused_is_counted_by_its_reason() {
     let origin = Origin::ok().await;
     let bounds =
@@ -331,10 +333,10 @@ async fn what_was_ended_or_refused_is_counted_by_its_reason() {
 
     let mut slow = Caller::connect(gateway.main()).await;
     slow.send("GET / HTTP/1.1\r\n").await;
-    slow.end().await;
+    takes_ms(150, slow.end()).await;
     let mut idle = Caller::connect(gateway.main()).await;
     idle.get("/").await;
-    idle.end().await;
+    takes_ms(150, idle.end()).await;
     let mut large = Caller::connect(gateway.main()).await;
     let _ = large.try_send(request("GET /", &[&format!("x-a: {}", "b".repeat(20_000))], "")).await;
     large.end().await;
@@ -373,7 +375,7 @@ async fn a_route_that_is_gone_takes_its_series_with_it() {
     assert_eq!(sum(&numbers, "shoal_config_apply_total", &["result=\"applied\""]), 1.0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_log_that_cannot_be_written_stops_no_request() {
     let origin = Origin::ok().await;
     let text = ADMIN.to_string() + "[telemetry]\naccess_log = { to = { file = \"/dev/full\" } }\n" + &in_front_of(&origin.url(), "");

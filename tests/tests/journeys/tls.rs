@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use shoal_tests::{
     Caller, Gateway, Origin, ask,
     certificates::{Authority, tls},
+    clock::takes_ms,
     cluster::{Cluster, all_see_all},
     get,
     http2::{self, H2Caller, H2Origin},
@@ -15,7 +16,8 @@ use shoal_tests::{
     request,
     wait::until,
 };
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 async fn secure(authority: &Authority, keys: &str, names: &[&str]) -> (Gateway, Origin) {
     let origin = Origin::ok().await;
@@ -170,7 +172,7 @@ async fn what_openssl_offers_in_vain_is_named_in_plain_words() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_handshake_that_takes_too_long_is_ended() {
     let authority = Authority::new();
     let origin = Origin::ok().await;
@@ -186,7 +188,7 @@ async fn a_handshake_that_takes_too_long_is_ended() {
         caller.end().await;
         assert!(connected.elapsed() >= Duration::from_secs(6), "it was ended after {:?}", connected.elapsed());
     };
-    tokio::join!(end(&mut silent), end(&mut begun));
+    takes_ms(6000, async { tokio::join!(end(&mut silent), end(&mut begun)) }).await;
     until("both to be forgotten", || gateway.connections() == 0).await;
 }
 
@@ -401,7 +403,7 @@ async fn a_chain_in_any_order_is_shown_to_callers_and_endpoints_from_its_own_cer
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_form_a_cluster_with_chains_in_any_order() {
     let authority = Authority::new();
     let cluster = Cluster::new();

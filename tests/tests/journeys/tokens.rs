@@ -80,7 +80,7 @@ async fn new_keys_are_fetched_when_a_token_needs_them_and_unknown_ones_not_again
     assert_eq!(issuer.fetches(), fetched + 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tokens_are_accepted_while_the_issuer_is_away() {
     let key = SigningKey::new("a");
     let issuer = Issuer::start(&[&key]).await;
@@ -146,7 +146,7 @@ async fn limits_count_by_a_claim() {
     assert_eq!(bearer(&gateway, &token("b", "bob")).await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_node_asks_an_issuer_for_all() {
     let old = SigningKey::new("old");
     let new = SigningKey::new("new");

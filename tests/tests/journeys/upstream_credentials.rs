@@ -1,12 +1,13 @@
 //! Endpoints get shoal's credentials and never the caller's. Token endpoints, metadata services and proxies are mocks on loopback.
 
-use data_plane::world::RealWorld;
 use node::{ProxySettings, StartOptions, start_with_options};
 use shoal_tests::{
     Exchange, Gateway, Origin, Recorded, ask,
     certificates::Authority,
+    clock::wall_time,
     gateway::{TOKEN, read, read_with},
     get, listener,
+    net::TcpStream,
     origin::BoxFuture,
     ports::unused_address,
     wait::{eventually, until},
@@ -18,11 +19,11 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
-    time::{Duration, Instant, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional},
-    net::TcpStream,
+    time::Instant,
 };
 
 /// A service `up` with these credentials, and a route to it. No name is looked up outside this machine.
@@ -82,7 +83,7 @@ async fn a_token_endpoint_gets_the_fields_that_it_asks_for_and_may_answer_in_its
     assert_eq!(tokens.request().text(), format!("grant_type=account_credentials&resource=urn%3Aorders&a%26b=c%20d&pin={TOKEN}"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_token_is_renewed_without_a_refused_request() {
     const LIFETIME: Duration = Duration::from_secs(2);
     let issued = Arc::new(Mutex::new(HashMap::new()));
@@ -157,7 +158,7 @@ async fn a_workload_identity_takes_from_azures_variables_what_the_file_leaves_ou
     let keys = format!(", authority = \"{}\", token_file = {written:?}", of_file.url());
     for (keys, asked, assertion) in [("", &of_variable, "mounted"), (&*keys, &of_file, "written")] {
         let config = read_with(&with_credentials(&origin, &format!("{POD}{keys}")), &variables).expect("it is sound");
-        let gateway = Gateway::of(node::start(Arc::new(RealWorld::new()), config).await.expect("a node"));
+        let gateway = Gateway::of(node::start(shoal_tests::world(), config).await.expect("a node"));
         assert_eq!(get(gateway.main(), "/").await.status, 200);
         assert_eq!(asked.request().target, "/contoso/oauth2/v2.0/token");
         assert!(asked.request().text().ends_with(&format!("&client_assertion={assertion}")));
@@ -177,10 +178,10 @@ async fn azures_variables_are_checked_and_shown_and_change_no_revision() {
     assert!(with("", "ftp://login.test").is_err_and(|problems| problems.contains("`AZURE_AUTHORITY_HOST` is not the URL")));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_token_from_a_cache_is_renewed_by_its_date() {
     let tokens = Origin::start(|exchange| {
-        let soon = UNIX_EPOCH.elapsed().expect("it is later").as_secs() + 2;
+        let soon = wall_time().duration_since(UNIX_EPOCH).expect("it is later").as_secs() + 2;
         let token = format!(r#"{{"access_token":"t","expires_in":"86400","expires_on":"{soon}"}}"#);
         Box::pin(async move { exchange.answer("200 OK", "", token).await })
     })
@@ -236,7 +237,7 @@ async fn without_a_token_callers_get_503_and_operators_the_reason() {
     assert_eq!((origin.count(), tokens.count()), (0, 1), "a request that is refused for its content is not repeated at once");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_that_refuses_the_token_has_it_renewed_once() {
     let tokens = issuing(3_600).await;
     let origin = Origin::saying("401 Unauthorized", "").await;
@@ -300,7 +301,7 @@ async fn a_token_endpoint_is_reached_through_the_proxy_and_endpoints_are_not() {
     let gateway = read(&with_credentials(&origin, &credentials)).expect("a good text");
     let environment = [("HTTPS_PROXY".to_string(), url), ("HTTP_PROXY".to_string(), format!("http://{}", unused_address()))];
     let options = StartOptions { proxy: ProxySettings::from_environment(&environment.into()), ..StartOptions::default() };
-    let gateway = Gateway::of(start_with_options(Arc::new(RealWorld::new()), gateway, options).await.expect("it starts"));
+    let gateway = Gateway::of(start_with_options(shoal_tests::world(), gateway, options).await.expect("it starts"));
     assert_eq!(get(gateway.main(), "/").await.status, 200);
     assert_eq!(authorization(&origin.request()), "Bearer token-1");
     let asked = asked.lock().expect("no test panics in here").clone();

@@ -62,7 +62,7 @@ fn columns(page: &Value, names: &[&str]) -> Value {
     page["items"].as_array().expect("rows").iter().map(|row| names.iter().map(|name| row[name].clone()).collect::<Value>()).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_refusals_errors_bytes_and_cost_are_counted_by_client_and_route_and_outlive_a_restart() {
     let cluster = Cluster::new();
     let seat = cluster.founder("a", "eu").with(TEXT);
@@ -107,7 +107,7 @@ async fn requests_refusals_errors_bytes_and_cost_are_counted_by_client_and_route
     assert_eq!((&callers[0]["caller"], &callers[0]["calls"], &callers[1]), (&json!("globex"), &json!(1), &Value::Null));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn counts_outlive_all_nodes_that_made_them_and_a_killed_node_is_named() {
     let cluster = Cluster::new();
     let (_, [a, b]) = together([cluster.founder("a", "eu").with(TEXT), cluster.enrolled("b", "eu").with(TEXT)]).await;
@@ -138,7 +138,7 @@ async fn counts_outlive_all_nodes_that_made_them_and_a_killed_node_is_named() {
     assert_eq!((&page["missing"][0]["kind"], &page["missing"][0]["node"]), (&json!("unfinished"), &json!("d")));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pages_and_rankings_add_up_the_rows_of_all_nodes() {
     let cluster = Cluster::new();
     let (_, nodes) = together(cluster.three().map(|seat| seat.with(TEXT))).await;
@@ -173,7 +173,7 @@ fn kinds(page: &Value) -> Vec<&str> {
     page["missing"].as_array().expect("a list").iter().filter_map(|missing| missing["kind"].as_str()).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_report_names_a_folder_that_cannot_be_read_and_a_file_that_no_member_has() {
     let cluster = Cluster::new();
     let seat = cluster.founder("a", "eu").with(TEXT);
@@ -198,7 +198,7 @@ async fn a_report_names_a_folder_that_cannot_be_read_and_a_file_that_no_member_h
     assert_eq!(kinds(&seat.start().await.get(PAGE).await.json()), ["lost"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn usage_and_the_addresses_in_it_can_be_turned_off() {
     let cluster = Cluster::new();
     let open = TEXT.replace("[auth.keys]\ntype = \"api_key\"\n", "").replace("per client", "per route");

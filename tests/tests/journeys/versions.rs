@@ -65,7 +65,7 @@ async fn a_version_is_served_after_its_end_unless_it_says_otherwise() {
     assert_eq!(gone.fields.get("link"), Some("</v2/orders>; rel=\"successor-version\""), "callers learn where to go");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_callers_of_a_version_are_known_at_every_node() {
     let (old, new) = (Origin::ok().await, Origin::ok().await);
     let cluster = Cluster::new();

@@ -1,7 +1,9 @@
 //! WebSocket connections carry bytes both ways until one side closes them.
 
 use shoal_tests::{
-    Caller, Gateway, Origin, ask, in_front_of, listener, request,
+    Caller, Gateway, Origin, ask,
+    clock::takes_ms,
+    in_front_of, listener, request,
     wait::{eventually, until, within},
     websocket::{ACCEPT, KEY, hello, receive, send, welcome},
 };
@@ -123,17 +125,18 @@ async fn bytes_sent_before_the_greeting_is_over_are_kept() {
     assert_eq!(within("an echo", receive(&mut caller.wire)).await.expect("an echo").as_deref(), Some("hi"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_websocket_that_stays_silent_is_ended() {
     let origin = echoing().await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "deadlines = { idle = \"200ms\" }")).await;
     let mut caller = open(&gateway, "/").await;
     echo(&mut caller, "hello").await;
-    caller.end().await;
+    // The first interval has had data.
+    takes_ms(2 * 200, caller.end()).await;
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_websocket_outlives_what_other_requests_may_take() {
     let origin = echoing().await;
     let bounds = listener("bounds = { head_timeout = \"1s\", keep_alive = \"1s\", body_idle = \"1s\" }");
@@ -145,7 +148,7 @@ async fn a_websocket_outlives_what_other_requests_may_take() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_websocket_is_one_of_the_requests_that_its_service_may_have() {
     let origin = echoing().await;
     let service = format!("[service.up]\nendpoints = [\"{}\"]\nbreaker = {{ max_requests = 1 }}\n", origin.url());
@@ -164,7 +167,7 @@ async fn an_unreachable_websocket_is_a_bad_gateway() {
     ask(gateway.main(), hello("/")).await.refuses(502, "E5020");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn usage_has_the_bytes_of_a_websocket() {
     let origin = echoing().await;
     let gateway = Gateway::start(&(in_front_of(&origin.url(), "") + "[admin]\nbind = '127.0.0.1:0'\n")).await;

@@ -71,7 +71,7 @@ async fn callers_of_what_cannot_be_stored_do_not_wait_in_line() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stale_response_is_served_while_one_fetch_replaces_it() {
     let (origin, permits) = held("cache-control: max-age=60, stale-while-revalidate=600\r\n").await;
     let (machine, gateway) = Machine::start(&in_front_of(&origin.url(), "cache = true")).await;
@@ -195,7 +195,7 @@ async fn a_stalled_fetch_holds_up_its_waiters_only_until_a_second_one_has_answer
     assert_eq!((bodies(&mut asking(gateway.main(), 10).await).await, origin.count()), (vec!["second".to_string(); 10], 2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn waiters_get_a_slow_body_as_it_comes_also_if_it_turns_out_too_large_to_store() {
     for last in [1, 5000] {
         let end = Arc::new(Semaphore::new(0));

@@ -147,7 +147,7 @@ async fn a_change_of_a_route_invalidates_what_it_affects_and_nothing_else() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_purge_or_a_change_frees_the_memory_of_what_it_affects() {
     let origin = counter().await;
     let news = "cache = { ttl = \"1m\" }";
@@ -180,7 +180,7 @@ async fn a_route_that_gets_its_cache_back_does_not_serve_what_was_written_over_m
     assert_eq!(body(gateway.main(), "/", &[]).await, "3");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_without_an_answer_purges_at_once_and_again_when_it_may_have_been_made() {
     let origin = Origin::start(|exchange| {
         Box::pin(async move {
@@ -200,7 +200,7 @@ async fn a_write_without_an_answer_purges_at_once_and_again_when_it_may_have_bee
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_purges_when_a_queue_delivers_it() {
     let origin = counter().await;
     let folder = tempfile::tempdir().expect("a folder");

@@ -11,7 +11,7 @@ use shoal_tests::{
     cluster::{Cluster, Node, all_see_all, together},
     in_front_of, listener,
     peers::{printed, run, start},
-    ports::{has_more_addresses, unused_address},
+    ports::unused_address,
     regions::RegionLink,
     wait::{eventually, until},
 };
@@ -48,7 +48,7 @@ async fn share_responses(nodes: &[Node; 3], origin: &Origin) {
     assert_eq!(origin.count(), 12);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_nodes_of_a_region_fetch_a_response_once() {
     let cluster = Cluster::new();
     let origin = counter().await;
@@ -61,7 +61,7 @@ async fn the_nodes_of_a_region_fetch_a_response_once() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn misses_at_all_nodes_wait_for_one_fetch() {
     let cluster = Cluster::new();
     let (origin, permits) = held("cache-control: max-age=60\r\n").await;
@@ -75,11 +75,8 @@ async fn misses_at_all_nodes_wait_for_one_fetch() {
     assert_eq!((bodies(&mut callers).await, origin.count()), (vec!["1".to_string(); 60], 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_purge_reaches_another_region_and_one_that_was_cut_off_is_named_and_purges_later() {
-    if !has_more_addresses() {
-        return;
-    }
     let cluster = Cluster::new();
     let origin = counter().await;
     let link = RegionLink::new();
@@ -141,7 +138,7 @@ async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fa
     nodes[0].until_page("/v1/cache", |page| page["redis_connected"] == true).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_at_a_node_without_a_cache_purges_that_of_another() {
     let cluster = Cluster::new();
     let origin = counter().await;

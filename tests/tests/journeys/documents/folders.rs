@@ -127,7 +127,7 @@ async fn a_folder_renames_a_document_names_what_it_leaves_out_and_takes_other_li
     assert!(!says(&node, &shoal, "config list", 0, &["old"]).await.contains("new"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_confined_token_passes_the_unchanged_documents_of_others() {
     let cluster = Cluster::new();
     let node = alone(&cluster).await;
@@ -142,7 +142,7 @@ async fn a_confined_token_passes_the_unchanged_documents_of_others() {
     assert_eq!(texts(&node).await, ["1", "2"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_pipelines_that_apply_the_same_at_two_nodes_both_succeed() {
     let cluster = Cluster::new();
     let nodes = three(&cluster, "trial = [\"node 4s\"]").await;
@@ -171,7 +171,7 @@ async fn two_pipelines_that_apply_the_same_at_two_nodes_both_succeed() {
     assert_eq!(nodes[2].get("/v1/config/conflicts").await.json()["items"], json!([]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_cannot_serve_one_document_of_a_folder_waits_with_the_others() {
     let (cluster, secrets, origin) = (Cluster::new(), tempfile::tempdir().expect("a folder"), Origin::ok().await);
     let secret = secrets.path().join("key");

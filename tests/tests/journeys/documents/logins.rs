@@ -8,7 +8,7 @@ fn route(pattern: &str, keys: &str) -> String {
     format!("[[route]]\nmatch = '{pattern}'\nrespond.body = '{pattern}'\n{keys}\n")
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_claim_that_one_team_reads_costs_the_users_of_another_nothing() {
     let authority = Authority::new();
     let cluster = Cluster::new();
@@ -31,7 +31,7 @@ async fn a_claim_that_one_team_reads_costs_the_users_of_another_nothing() {
     assert_eq!([ann.get("/orders").await.status, ann.get("/cart").await.status], [503, 200]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_teams_route_for_any_host_takes_no_pages_from_the_host_of_another() {
     let authority = Authority::new();
     let cluster = Cluster::new();

@@ -19,7 +19,7 @@ pub(super) async fn alone(cluster: &Cluster) -> Node {
     cluster.enrolled("a", "eu").with(&own_file("trial = []")).start().await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_part_is_created_read_changed_and_deleted() {
     let cluster = Cluster::new();
     let origin = Origin::ok().await;
@@ -62,7 +62,7 @@ async fn a_part_is_created_read_changed_and_deleted() {
     assert_eq!(send("PUT /v1/documents/team", &same, document.json()).await.json()["same"], true);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ten_routes_that_are_put_at_once_through_three_nodes_are_all_served() {
     let cluster = Cluster::new();
     let nodes = three(&cluster, "trial = [\"node 1s\"]").await;
@@ -78,7 +78,7 @@ async fn ten_routes_that_are_put_at_once_through_three_nodes_are_all_served() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn opening_a_route_needs_consent_however_it_is_done() {
     let cluster = Cluster::new();
     let origin = Origin::ok().await;
@@ -95,7 +95,7 @@ async fn opening_a_route_needs_consent_however_it_is_done() {
     applied(&node, "other", &saying("other", "1")).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_config_admin_changes_documents_and_a_confined_one_only_its_own() {
     let cluster = Cluster::new();
     let node = alone(&cluster).await;
@@ -116,7 +116,7 @@ async fn only_a_config_admin_changes_documents_and_a_confined_one_only_its_own()
     assert_eq!(send(&team, "POST /v1/documents/orders/diff", saying("orders", "2")).await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_draft_with_errors_or_of_too_many_bytes_changes_nothing() {
     let cluster = Cluster::new();
     let node = alone(&cluster).await;

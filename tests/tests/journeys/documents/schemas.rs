@@ -133,7 +133,7 @@ async fn what_is_foretold_of_parameters_and_forms_happens_and_nothing_else() {
     the_impact_comes_true("library.yaml").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_first_schema_is_judged_by_client_and_the_impact_has_no_value_and_no_name_of_a_caller() {
     let schema = json!({ "required": ["shop"], "properties": { "shop": {}, "qty": { "type": "integer" } }, "additionalProperties": false });
     let mut shop = Shop::start("", &schema).await;

@@ -13,7 +13,6 @@ use shoal_tests::{
     certificates::Authority,
     cluster::{Cluster, Node, all_see_all},
     get,
-    ports::has_more_addresses,
     regions::RegionLink,
     request,
     wait::until,
@@ -54,11 +53,8 @@ fn with_secret(name: &str, body: &str, folder: &Path) -> String {
     saying(name, body) + &format!("response.set.x-key.file = {:?}\n", folder.join(name))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nine_teams_lose_no_request_while_the_tenth_has_lost_its_secret_and_every_node_restarts() {
-    if !has_more_addresses() {
-        return;
-    }
     let cluster = Cluster::new();
     let folder = tempfile::tempdir().expect("a folder");
     let seats = cluster.three().map(|seat| seat.with(&allowing(folder.path())));
@@ -109,7 +105,7 @@ async fn nine_teams_lose_no_request_while_the_tenth_has_lost_its_secret_and_ever
     until_says(&nodes[1], "/team0", "1").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_document_whose_private_key_is_spoilt_is_kept_and_after_a_restart_closed() {
     let cluster = Cluster::new();
     let authority = Authority::new();
@@ -129,7 +125,7 @@ async fn a_document_whose_private_key_is_spoilt_is_kept_and_after_a_restart_clos
     assert_eq!(get(node.main(), "/b").await.text(), "1");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_returns_is_ready_only_with_the_documents_and_the_quotas_that_it_has_missed() {
     let cluster = Cluster::new();
     let [first, second, _] = cluster.three().map(|seat| seat.with(&own_file("trial = []")));
@@ -147,11 +143,8 @@ async fn a_node_that_returns_is_ready_only_with_the_documents_and_the_quotas_tha
     get(b.main(), "/a").await.refuses(429, "E4290");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn waiting_messages_never_go_to_the_queue_of_another_document() {
-    if !has_more_addresses() {
-        return;
-    }
     let cluster = Cluster::new();
     let down = Origin::saying("503 Service Unavailable", "").await;
     let other = Origin::ok().await;
@@ -178,7 +171,7 @@ async fn waiting_messages_never_go_to_the_queue_of_another_document() {
     until("the message of orders, for its own document", || other.count() == 2).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_team_purges_its_own_responses_and_no_others() {
     let cluster = Cluster::new();
     let origin =
@@ -214,7 +207,7 @@ async fn a_team_purges_its_own_responses_and_no_others() {
     assert_eq!((node.post("/v1/cache/purge", json!({ "tags": ["x"] })).await.status, fetched().await), (200, vec!["billing", "orders"]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_team_undoes_its_own_change_replays_its_own_dead_letters_and_puts_its_own_routes() {
     let cluster = Cluster::new();
     let refusing = Origin::saying("400 Bad Request", "").await;
@@ -241,7 +234,7 @@ async fn a_team_undoes_its_own_change_replays_its_own_dead_letters_and_puts_its_
     orders.roll_back().await.refuses(403, "E9056");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_viewer_learns_no_variable_from_a_draft_without_errors() {
     let cluster = Cluster::new();
     let mut seat = cluster.enrolled("a", "eu").with(&own_file("trial = []\n[[config.allow]]\nenv = [\"SHOP_KEY\"]"));
@@ -256,7 +249,7 @@ async fn a_viewer_learns_no_variable_from_a_draft_without_errors() {
     assert!(compared.status == 200 && !compared.text().contains("s3cret"), "{}", compared.text());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_route_does_not_lose_its_id_to_a_new_one_and_no_rollback_leaves_the_cluster_without_routes() {
     let cluster = Cluster::new();
     let node = alone(&cluster).await;
@@ -267,7 +260,7 @@ async fn a_route_does_not_lose_its_id_to_a_new_one_and_no_rollback_leaves_the_cl
     node.post("/v1/documents/m/rollback", json!({})).await.refuses(422, "E9048");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_viewer_cannot_ask_a_draft_about_the_headers_of_recent_requests() {
     let cluster = Cluster::new();
     let node = alone(&cluster).await;
@@ -284,7 +277,7 @@ async fn a_viewer_cannot_ask_a_draft_about_the_headers_of_recent_requests() {
     assert_eq!(impact(viewer, 1970).await, impact(viewer, 1971).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_provider_in_shadow_mode_does_not_lift_locked_scopes() {
     let cluster = Cluster::new();
     let node = alone(&cluster).await;

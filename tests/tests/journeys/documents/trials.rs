@@ -4,7 +4,7 @@ use super::{applied, forwarding, own_file, put, saying, three, under_open_load, 
 use serde_json::json;
 use shoal_tests::{Origin, ask, cluster::Cluster, get, ports::unused_address, request, wait::until};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nothing_that_a_failed_trial_has_stored_is_served_and_earlier_responses_stay() {
     let cluster = Cluster::new();
     let good = Origin::ok().await;
@@ -24,7 +24,7 @@ async fn nothing_that_a_failed_trial_has_stored_is_served_and_earlier_responses_
     assert_eq!(good.count(), fetched);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_that_makes_dead_letters_of_all_messages_fails_its_trial() {
     let cluster = Cluster::new();
     let good = Origin::ok().await;
@@ -42,7 +42,7 @@ async fn a_change_that_makes_dead_letters_of_all_messages_fails_its_trial() {
     assert!(refused.text().contains("to deliveries of queue `hooks` were 404"), "{}", refused.text());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_broken_change_fails_its_trial_however_often_it_is_applied() {
     let cluster = Cluster::new();
     let (good, bad) = (Origin::ok().await, Origin::saying("404 Not Found", "no").await);
@@ -57,7 +57,7 @@ async fn a_broken_change_fails_its_trial_however_often_it_is_applied() {
     under_open_load(&nodes, "/shop/a", attempts).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hits_alone_do_not_judge_a_change() {
     let cluster = Cluster::new();
     let origin = Origin::ok().await;
@@ -70,7 +70,7 @@ async fn hits_alone_do_not_judge_a_change() {
     assert!(origin.count() > 1, "the changed route has asked its endpoint");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pipelines_that_apply_the_same_text_at_once_all_succeed() {
     let cluster = Cluster::new();
     let nodes = three(&cluster, "trial = [\"node 1s\"]").await;
@@ -83,7 +83,7 @@ async fn pipelines_that_apply_the_same_text_at_once_all_succeed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refusals_that_the_impact_cannot_judge_fail_a_trial_unless_they_are_accepted() {
     let cluster = Cluster::new();
     let (origin, firewall) = (Origin::ok().await, Origin::saying("451 Blocked", "no").await);
@@ -106,7 +106,7 @@ async fn refusals_that_the_impact_cannot_judge_fail_a_trial_unless_they_are_acce
     assert!(report["trial"][0]["refusals"].as_u64() >= Some(20), "{report}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_bans_of_a_trial_end_with_it_if_it_fails_and_stay_if_it_passes() {
     let cluster = Cluster::new();
     let (good, wrong) = (Origin::ok().await, Origin::saying("404 Not Found", "no").await);

@@ -61,7 +61,6 @@ impl GrpcEndpoint {
                 let steps = steps.clone();
                 let counted = counted.clone();
                 serving.spawn(async move {
-                    let _ = stream.set_nodelay(true);
                     let Ok(mut connection) = h2::server::handshake(stream).await else { return };
                     while let Some(Ok((call, respond))) = connection.accept().await {
                         counted.fetch_add(1, SeqCst);

@@ -6,7 +6,7 @@ use super::grpc_endpoint::{
     WORKS, gateway_before,
 };
 use serde_json::Value;
-use shoal_tests::{Gateway, ask};
+use shoal_tests::{Gateway, ask, clock::takes_ms};
 use std::time::Duration;
 
 const ADMIN: &str = "[admin]\nbind = \"127.0.0.1:0\"\n";
@@ -38,7 +38,7 @@ async fn outcomes(steps: &[Step], keys: &str, timeout: Option<&str>) -> (u64, u6
     (count("successes"), ["server_errors", "gateway_failures", "connects", "timeouts", "resets"].map(count).iter().sum())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_status_that_blames_the_endpoint_counts_against_it_wherever_it_is_sent() {
     for (code, expected) in [(2, (0, 3)), (13, (0, 3)), (14, (0, 3)), (15, (0, 3)), (0, (3, 0)), (5, (3, 0)), (12, (3, 0))] {
         for steps in [&[Status(code)][..], &[Head, Status(code)], &[Head, Message, Status(code)]] {
@@ -47,7 +47,7 @@ async fn only_a_status_that_blames_the_endpoint_counts_against_it_wherever_it_is
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_whose_calls_fail_is_ejected() {
     for form in CallForm::ALL {
         let (good, bad) = (GrpcEndpoint::start(WORKS), GrpcEndpoint::start(&[Head, Status(14)]));
@@ -62,7 +62,7 @@ async fn an_endpoint_whose_calls_fail_is_ejected() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_that_fail_after_a_message_open_the_breaker() {
     let endpoint = GrpcEndpoint::start(&[Head, Message, Status(13)]);
     let (gateway, _folder) = gateway_before(&[&endpoint], "breaker = { error_ratio = \"80%\", min_requests = 4 }").await;
@@ -72,7 +72,7 @@ async fn calls_that_fail_after_a_message_open_the_breaker() {
     assert_eq!(endpoint.calls(), 4);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_call_is_repeated_elsewhere_only_if_that_is_safe() {
     for (form, steps, failed) in [
         (CallForm::Json, &[Status(14)][..], false),
@@ -88,7 +88,7 @@ async fn a_failed_call_is_repeated_elsewhere_only_if_that_is_safe() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deadline_that_the_caller_has_chosen_says_nothing_about_the_endpoint() {
     for steps in [&[][..], &[Head], &[Status(4)], &[UntilDeadline, Reset], &[UntilDeadline, Status(2)], &[Head, UntilDeadline, Reset]] {
         assert_eq!(outcomes(steps, "", Some("60m")).await, (0, 0), "{steps:?}");
@@ -96,7 +96,7 @@ async fn a_deadline_that_the_caller_has_chosen_says_nothing_about_the_endpoint()
     assert_eq!(outcomes(&[Head, Message, UntilDeadline, Reset], "", Some("100m")).await.1, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_deadline_of_the_service_counts_against_the_endpoint() {
     for steps in [&[][..], &[UntilDeadline, Status(4)]] {
         assert_eq!(outcomes(steps, "deadlines = { total = \"100ms\" }", Some("10S")).await, (0, 3), "{steps:?}");
@@ -104,11 +104,11 @@ async fn the_deadline_of_the_service_counts_against_the_endpoint() {
     assert_eq!(outcomes(&[Head], "deadlines = { idle = \"60ms\" }", None).await, (0, 3));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_first_byte_that_is_written_holds_whatever_the_callers_deadline() {
     let endpoint = GrpcEndpoint::start(&[Pause(Duration::from_secs(5)), Head, Message, Status(0)]);
     let (gateway, _folder) = gateway_before(&[&endpoint], "deadlines = { first_byte = \"50ms\" }").await;
     for form in CallForm::ALL {
-        assert!(!form.call(&gateway, Some("2M")).await, "{form:?}");
+        assert!(!takes_ms(50, form.call(&gateway, Some("2M"))).await, "{form:?}");
     }
 }

@@ -20,7 +20,7 @@ fn targets(origin: &Origin) -> String {
     origin.requests().iter().map(|request| &request.target[1..]).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deleted_file_is_in_the_books_the_events_and_the_metrics_and_the_others_are_delivered() {
     let origin = scripted().await;
     let (gateway, folder) = paused(&origin, "enqueue = 'q'").await;
@@ -40,7 +40,7 @@ async fn a_deleted_file_is_in_the_books_the_events_and_the_metrics_and_the_other
     assert!(metrics.contains("shoal_queue_lost_messages{queue=\"q\"} 1") && metrics.contains("result=\"damaged\"} 1"), "{metrics}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_renamed_queue_that_has_lost_its_last_message_is_still_listed_after_a_restart() {
     let origin = scripted().await;
     let (mut gateway, folder) = paused(&origin, "enqueue = 'q'").await;
@@ -59,7 +59,7 @@ async fn a_renamed_queue_that_has_lost_its_last_message_is_still_listed_after_a_
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_waiting_message_is_removed_and_those_of_a_renamed_queue_are_moved() {
     let origin = scripted().await;
     let (gateway, folder) = paused(&origin, "enqueue = { queue = 'q', group = 'host' }").await;
@@ -81,7 +81,7 @@ async fn a_waiting_message_is_removed_and_those_of_a_renamed_queue_are_moved() {
     assert_eq!(origin.requests()[0].fields.get("x-shoal-message-id"), ids[1].as_str());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_key_stands_for_the_request_as_it_came_and_for_its_client_with_any_credential() {
     let origin = scripted().await;
     let key = SigningKey::new("k");
@@ -105,7 +105,7 @@ async fn a_key_stands_for_the_request_as_it_came_and_for_its_client_with_any_cre
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_delivery_is_a_request_in_the_log_with_its_conditions_and_the_statuses_that_are_retried() {
     let origin = scripted().await;
     let logs = tempfile::tempdir().expect("a folder");
@@ -127,7 +127,7 @@ async fn a_delivery_is_a_request_in_the_log_with_its_conditions_and_the_statuses
     assert_eq!(Vec::from_iter(seen), ["1 404 \"failed\"", "2 500 \"dead\""]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_service_that_fails_its_probes_uses_up_no_attempts() {
     let origin = Origin::start(|exchange| Box::pin(async move { exchange.answer("500 Down", "", "").await })).await;
     let folder = tempfile::tempdir().expect("a folder");
@@ -138,7 +138,7 @@ async fn a_service_that_fails_its_probes_uses_up_no_attempts() {
     eventually("the queue is held", async || until_counts(&gateway, 1, 0).await["state"] == "held").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn large_messages_are_delivered_within_the_memory_for_deliveries() {
     let origin = Origin::start(|_| Box::pin(std::future::pending())).await;
     let folder = tempfile::tempdir().expect("a folder");

@@ -15,7 +15,7 @@ pub(super) async fn until_state(node: SocketAddr, accepted: &Answer, fields: &[&
     .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_the_same_caller_sees_the_state_of_its_request_at_any_node() {
     let origin = scripted().await;
     let key = SigningKey::new("k");
@@ -53,7 +53,7 @@ async fn only_the_same_caller_sees_the_state_of_its_request_at_any_node() {
     ask(b.main(), request(&format!("GET {page}"), &[&ana], "")).await.refuses(503, "E5306");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_page_outlives_a_restart() {
     let origin = scripted().await;
     let route = "service = 'up'\nenqueue = 'q'";

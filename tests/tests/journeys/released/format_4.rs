@@ -5,7 +5,6 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Gateway, Origin, ask,
-    ports::has_more_addresses,
     released::{BILLING_PORT, ReleasedData},
     request,
     wait::{eventually, until},
@@ -186,12 +185,9 @@ async fn a_backup_of_format_4_is_restored() {
     stored.check_all(&node, false).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_copy_of_objects_in_format_4_is_served_while_kubernetes_is_away() {
     // The Gateway has its stored port, so it needs an address that nothing else uses.
-    if !has_more_addresses() {
-        return;
-    }
     let [_, _, high, low] = std::process::id().to_be_bytes();
     let ip = Ipv4Addr::new(127, 100 + high % 100, low, 254);
     let stored = Stored::new().await;

@@ -170,7 +170,7 @@ async fn a_backup_of_format_5_is_restored() {
     stored.check_all_but_bans(&node).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_host_stays_with_the_owner_that_format_5_has_stored() {
     let stored = Stored::new().await;
     let node = stored.data.start_ingress_pod_at(DAY).await;

@@ -22,7 +22,7 @@ async fn before(origin: &Origin, bound: &str, keys: &str) -> Gateway {
     Gateway::start(&format!("{listener}[admin]\nbind = \"127.0.0.1:0\"\n{}", in_front_of(&origin.url(), keys))).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_endpoint_learns_that_a_caller_has_left_and_is_not_blamed() {
     let short = "deadlines = { first_byte = \"500ms\", idle = \"500ms\" }";
     for (sent, bound, keys, after_body) in
@@ -45,7 +45,7 @@ async fn the_endpoint_learns_that_a_caller_has_left_and_is_not_blamed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_that_still_reads_gets_a_stream_that_lasts_longer_than_the_bound() {
     let origin = Origin::start(|exchange| {
         Box::pin(async move {

@@ -5,7 +5,7 @@ use shoal_tests::{Origin, ports::unused_address};
 
 const QUEUE: &str = "[queue.events]\ndeliver = { service = 'up', at_once = 1 }\n";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_repeated_message_is_delivered_once_whichever_headers_the_service_gets() {
     for edit in ["request.keep = ['accept']", "request.remove = ['x-delivery']"] {
         let origin = Origin::ok().await;
@@ -36,7 +36,7 @@ async fn an_idempotency_key_stands_for_the_body_that_was_sent_and_not_for_what_a
     assert_eq!(origin.until("the message", |heard| heard.complete).await.text(), "card ****");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_header_that_a_document_requires_is_checked_although_the_service_does_not_get_it() {
     let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
     let document = "openapi: 3.0.3\ninfo: { title: a, version: '1' }\npaths:\n  /a:\n    get:\n      parameters:\n        \
@@ -50,7 +50,7 @@ async fn a_header_that_a_document_requires_is_checked_although_the_service_does_
     assert_eq!(origin.request().fields.get("x-count"), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_by_connect_gets_its_errors_in_that_form_whichever_headers_are_kept() {
     let proto = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/notes.proto");
     let service = format!("[service.up]\nendpoints = ['h2c://{}']\ngrpc.proto = {proto:?}\n", unused_address());

@@ -4,7 +4,7 @@ use super::{key, node, route, send, service, write};
 use serde_json::json;
 use shoal_tests::{Origin, get, http2::H2Origin};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_spelling_that_a_route_takes_for_a_path_passes_a_condition_on_it() {
     let origin = Origin::ok().await;
     let rules = "[defaults]\nrequire = \"!url_path.startsWith('/shop/internal/')\"\n\
@@ -19,7 +19,7 @@ async fn no_spelling_that_a_route_takes_for_a_path_passes_a_condition_on_it() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_condition_on_a_field_of_grpc_holds_under_both_of_its_names() {
     let (origin, folder) = (H2Origin::start().await, tempfile::tempdir().expect("a folder"));
     let definitions = "syntax = 'proto3'; package shop; import 'google/api/annotations.proto';\n\
@@ -34,7 +34,7 @@ async fn a_condition_on_a_field_of_grpc_holds_under_both_of_its_names() {
     assert_eq!(origin.requests().len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_a_route_guards_is_not_served_under_another_name() {
     let folder = tempfile::tempdir().expect("a folder");
     for name in ["about.html", "secret.html", "secret.html.gz", "staff/index.html"] {
@@ -48,7 +48,7 @@ async fn a_file_that_a_route_guards_is_not_served_under_another_name() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_key_for_reading_does_not_delete_through_a_route_that_changes_the_method() {
     let origin = Origin::ok().await;
     let deleting = route("/**", "service = 'up'\nrequest.method = 'DELETE'");
@@ -60,7 +60,7 @@ async fn a_key_for_reading_does_not_delete_through_a_route_that_changes_the_meth
     assert_eq!(origin.request().method, "DELETE");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn explain_calls_only_those_requests_copied_that_a_mirror_gets() {
     let origin = Origin::ok().await;
     let next = format!("[service.next]\nendpoints = ['{}']\n[queue.jobs]\ndeliver.service = 'up'\n", origin.url());
@@ -87,7 +87,7 @@ async fn explain_calls_only_those_requests_copied_that_a_mirror_gets() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_condition_on_a_capture_or_with_an_accent_holds_for_the_path_as_it_is_served() {
     let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
     write(folder.path(), "files/secret.html", "secret");

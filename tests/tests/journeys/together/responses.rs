@@ -63,7 +63,7 @@ async fn the_tag_of_what_a_processor_has_made_for_one_caller_does_not_fit_the_ne
     assert_eq!(send(&node, "GET /a.txt", &["x-case: for ann", &held], "").await.status, 304);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_response_for_a_known_caller_is_private_unless_the_route_or_the_endpoint_calls_it_public() {
     let origin = Origin::start(|exchange| {
         Box::pin(async move {

@@ -1,7 +1,6 @@
 //! Issuers that replace a key under its old id, that publish keys which cannot be used, and that are away when a node starts.
 
 use super::{bearer, provider, route};
-use data_plane::world::RealWorld;
 use serde_json::json;
 use shoal_tests::{
     Gateway, Origin, ask,
@@ -11,7 +10,7 @@ use shoal_tests::{
     tokens::{Issuer, SigningKey},
     wait::until,
 };
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 #[tokio::test]
 async fn a_new_key_under_the_old_id_or_without_one_is_fetched_and_forged_tokens_cause_one_fetch() {
@@ -31,7 +30,7 @@ async fn a_new_key_under_the_old_id_or_without_one_is_fetched_and_forged_tokens_
     assert_eq!(issuer.fetches(), fetched + 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_node_of_a_cluster_gets_a_key_that_was_replaced_under_its_id() {
     let (old, new) = (SigningKey::new("a"), SigningKey::new("a"));
     let (issuer, origin) = (Issuer::start(&[&old]).await, Origin::ok().await);
@@ -98,7 +97,7 @@ async fn check_warns_of_a_public_key_that_is_too_small() {
         printed(&output);
     }
     let text = format!("[auth.staff]\ntype = \"jwt\"\npublic_key = {public:?}\n[[route]]\nmatch = \"/\"\nrespond = {{ status = 204 }}\n");
-    let report = node::check_files(Arc::new(RealWorld::new()), read(&text).expect("it is good"));
+    let report = node::check_files(shoal_tests::world(), read(&text).expect("it is good"));
     assert!(report.problems.is_empty(), "the other routes are served");
     assert!(matches!(&report.warnings[..], [only] if only.code == "W4023" && only.message.contains("1024 bits")), "{:?}", report.warnings);
 }

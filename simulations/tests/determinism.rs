@@ -9,6 +9,7 @@ fn shoal_sim(args: &[&str]) -> Output {
 }
 
 #[test]
+#[ignore = "it takes long, and `.ci/run` runs it"]
 fn five_seeds_give_the_same_trace_twice_and_break_no_invariant() {
     let sweep = shoal_sim(&["sweep", "smoke", "--seeds", "1..5"]);
     let said = String::from_utf8_lossy(&sweep.stdout);
@@ -17,6 +18,7 @@ fn five_seeds_give_the_same_trace_twice_and_break_no_invariant() {
 }
 
 #[test]
+#[ignore = "it takes long, and `.ci/run` runs it"]
 fn half_used_quotas_are_not_overspent_after_restarts() {
     let sweep = shoal_sim(&["sweep", "quotas", "--seeds", "1..1", "--once"]);
     assert!(sweep.status.success(), "{}{}", String::from_utf8_lossy(&sweep.stdout), String::from_utf8_lossy(&sweep.stderr));

@@ -19,7 +19,7 @@ from pathlib import Path
 from trial import Missing, Trial, same
 
 NAMES = ["git", "webdav", "django_form", "registry", "s3", "npm", "jupyter", "tomcat", "tus", "completions", "guarded_paths"]
-# The journeys take this status for a skipped test.
+# The journeys take this status for a missing program.
 MISSING = 77
 
 

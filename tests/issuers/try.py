@@ -22,7 +22,7 @@ from trial import Missing, Trial
 
 # A file named django.py would hide Django from its own site.
 MODULES = {"oidc_provider": "oidc_provider", "glewlwyd": "glewlwyd", "django": "django_toolkit"}
-# The journeys take this status for a skipped test.
+# The journeys take this status for a missing program.
 MISSING = 77
 
 

@@ -30,28 +30,23 @@ pub struct ServiceBus {
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-fn installed(path: &str) -> Option<PathBuf> {
+fn installed(path: &str) -> PathBuf {
     let path = beside_build(path);
-    if path.exists() { Some(path) } else { missing(&path.display().to_string(), &ErrorKind::NotFound.into()) }
-}
-
-/// Whether [`client`] can be run.
-pub fn has_clients() -> bool {
-    installed("amqp/bin/python").is_some()
+    if path.exists() { path } else { missing(&path.display().to_string(), &ErrorKind::NotFound) }
 }
 
 /// Runs `peers/NAME.py`, and returns the messages that it prints.
 pub async fn client(name: &str, arguments: &[&str]) -> Vec<Value> {
     let python = beside_build("amqp/bin/python").display().to_string();
     let script = format!("{PEERS}/{name}.py");
-    let output = run(&python, &[&[&*script], arguments].concat()).await.expect("it is installed with its broker");
+    let output = run(&python, &[&[&*script], arguments].concat()).await;
     printed(&output).lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
 }
 
 impl RabbitMq {
-    /// Starts RabbitMQ. Returns `None` if it is not installed.
-    pub async fn start() -> Option<Self> {
-        let (prefix, _, folder) = (installed("rabbitmq")?, installed("amqp")?, tempfile::tempdir().expect("a folder"));
+    /// Starts RabbitMQ. Returns
+    pub async fn start() -> Self {
+        let (prefix, _, folder) = (installed("rabbitmq"), installed("amqp"), tempfile::tempdir().expect("a folder"));
         take_turn().await;
         let port = three_free_ports().await;
         let mut command = Command::new(format!("{PEERS}/rabbitmq.sh"));
@@ -61,7 +56,7 @@ impl RabbitMq {
         let broker = Self { port, script, folder };
         // The script bounds this time.
         assert_eq!(lines.next_line().await.ok().flatten().as_deref(), Some("ready"));
-        Some(broker)
+        broker
     }
 
     pub fn password_file(&self) -> PathBuf {
@@ -96,14 +91,14 @@ async fn three_free_ports() -> u16 {
 }
 
 impl ServiceBus {
-    /// Starts the mock Service Bus. Returns `None` if its Python environment is not installed.
-    pub async fn start(arguments: &[&str]) -> Option<Self> {
-        let mut command = Command::new(installed("amqp/bin/python")?);
+    /// Starts the mock Service Bus. Returns
+    pub async fn start(arguments: &[&str]) -> Self {
+        let mut command = Command::new(installed("amqp/bin/python"));
         command.arg(format!("{PEERS}/service_bus.py")).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = command.kill_on_drop(true).spawn().expect("Python runs");
         let mut lines = BufReader::new(process.stdout.take().expect("it is piped")).lines();
         let line = started("the mock Service Bus", lines.next_line()).await.ok().flatten().unwrap_or_default();
-        Some(Self { port: line.strip_prefix("ready ").and_then(|port| port.parse().ok()).expect("it has started"), process, lines })
+        Self { port: line.strip_prefix("ready ").and_then(|port| port.parse().ok()).expect("it has started"), process, lines }
     }
 
     pub fn connection_string(&self) -> String {

@@ -1,4 +1,4 @@
-//! Runs browser scripts against a node's web pages. The functions return `None` if Chromium or its driver is not installed.
+//! Runs browser scripts against a node's web pages.
 
 use crate::{
     heavy::take_turn,
@@ -13,62 +13,62 @@ use tokio::{
 };
 
 /// Runs `tests/console/browser.js`, and returns what it has seen.
-pub async fn browse(arguments: &[&str]) -> Option<String> {
+pub async fn browse(arguments: &[&str]) -> String {
     run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/browser.js"), arguments).await
 }
 
 /// Runs `tests/console/keyboard.js`, and returns what it has seen.
-pub async fn work_by_keyboard(arguments: &[&str]) -> Option<String> {
+pub async fn work_by_keyboard(arguments: &[&str]) -> String {
     run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/keyboard.js"), arguments).await
 }
 
 /// Runs `tests/console/pages.js`, and returns what it has seen.
-pub async fn open_pages(arguments: &[&str]) -> Option<String> {
+pub async fn open_pages(arguments: &[&str]) -> String {
     run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/pages.js"), arguments).await
 }
 
 /// Runs `tests/console/login.js`, and returns what it has seen.
-pub async fn sign_in(arguments: &[&str]) -> Option<String> {
+pub async fn sign_in(arguments: &[&str]) -> String {
     run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/login.js"), arguments).await
 }
 
 /// Runs `tests/console/single_sign_on.js`, and returns what it has seen.
-pub async fn sign_in_to_console(arguments: &[&str]) -> Option<String> {
+pub async fn sign_in_to_console(arguments: &[&str]) -> String {
     run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/single_sign_on.js"), arguments).await
 }
 
 /// Runs `tests/console/grpc_web.js`, and returns what came back.
-pub async fn call_from_page(arguments: &[&str]) -> Option<String> {
+pub async fn call_from_page(arguments: &[&str]) -> String {
     run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/grpc_web.js"), arguments).await
 }
 
 /// Runs `tests/console/connect.js`, which needs no browser, and returns what came back.
-pub async fn call_by_connect(arguments: &[&str]) -> Option<String> {
+pub async fn call_by_connect(arguments: &[&str]) -> String {
     if let Err(error) = std::fs::metadata(beside_build("peers/console/node_modules/@connectrpc")) {
-        return missing("npm's @connectrpc/connect", &error);
+        missing("npm's @connectrpc/connect", &error);
     }
     run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/connect.js"), arguments).await
 }
 
-async fn run_page(script: &str, arguments: &[&str]) -> Option<String> {
+async fn run_page(script: &str, arguments: &[&str]) -> String {
     let packages = beside_build("peers/console/node_modules");
     if let Err(error) = std::fs::metadata(&packages) {
-        return missing("npm's playwright-core", &error);
+        missing("npm's playwright-core", &error);
     }
     take_turn().await;
     let mut command = Command::new(newest("node"));
     command.arg(script).args(arguments).env("NODE_PATH", packages);
     match output_of(&mut command).await {
-        Ok(output) => Some(printed(&output)),
+        Ok(output) => printed(&output),
         Err(error) => missing("node", &error),
     }
 }
 
 /// Starts `shoal demo`, and returns the first link that it prints and the URL of its first node. The temporary directory holds the files
 /// that a killed demo leaves behind.
-pub async fn start_demo() -> Option<((Peer, tempfile::TempDir), String, String)> {
+pub async fn start_demo() -> ((Peer, tempfile::TempDir), String, String) {
     take_turn().await;
-    let mut command = Command::new(shoal_program()?);
+    let mut command = Command::new(shoal_program());
     let folder = tempfile::tempdir().expect("a folder");
     command.env("TMPDIR", folder.path());
     let mut demo = command.arg("demo").stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true).spawn().expect("it was built");
@@ -87,5 +87,5 @@ pub async fn start_demo() -> Option<((Peer, tempfile::TempDir), String, String)>
     let (link, url) = link.await;
     // Reads what else it prints, so that it does not end for lack of a reader.
     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
-    Some(((Peer(demo), folder), link, url))
+    ((Peer(demo), folder), link, url)
 }

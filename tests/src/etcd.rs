@@ -19,10 +19,10 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts an etcd with temporary data. `None` if etcd or its `.proto` files are not installed.
-    pub async fn start() -> Option<Self> {
+    /// Starts an etcd with temporary data.
+    pub async fn start() -> Self {
         if !Path::new(PROTO).exists() {
-            return missing("golang-etcd-server-dev", &ErrorKind::NotFound.into());
+            missing("golang-etcd-server-dev", &ErrorKind::NotFound);
         }
         let folder = tempfile::tempdir().expect("a folder");
         let address = unused_address();
@@ -36,9 +36,9 @@ impl Etcd {
             &format!("--initial-cluster=default=http://{peers}"),
             "--unsafe-no-fsync",
         ];
-        let process = start(&newest("etcd"), &arguments).await?;
+        let process = start(&newest("etcd"), &arguments).await;
         until_listening("etcd", address).await;
-        Some(Self { address, _process: process, _folder: folder })
+        Self { address, _process: process, _folder: folder }
     }
 
     /// The service for a configuration, with these further keys in `grpc`, and a route to it.

@@ -23,11 +23,11 @@ pub struct Issuer<'a> {
 }
 
 impl<'a> Issuer<'a> {
-    /// Starts the issuer with a certificate from the CA `authority`. `None` if `oidc-provider` is not installed.
-    pub async fn start(authority: &'a Authority) -> Option<Self> {
+    /// Starts the issuer with a certificate from the CA `authority`.
+    pub async fn start(authority: &'a Authority) -> Self {
         let packages = beside_build("peers/issuer/node_modules");
         if let Err(error) = std::fs::metadata(packages.join("oidc-provider")) {
-            return missing("npm's oidc-provider", &error);
+            missing("npm's oidc-provider", &error);
         }
         let files = authority.issue("issuer", &["127.0.0.1"]);
         let mut command = Command::new(newest("node"));
@@ -35,12 +35,12 @@ impl<'a> Issuer<'a> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = match command.spawn() {
             Ok(process) => process,
-            Err(error) => return missing("node", &error),
+            Err(error) => missing("node", &error),
         };
         let commands = process.stdin.take().expect("it is piped");
         let mut answers = BufReader::new(process.stdout.take().expect("it is piped")).lines();
         let address = started("the issuer", next(&mut answers)).await.parse().expect("it says where it listens");
-        Some(Self { authority, address, process, commands, answers })
+        Self { authority, address, process, commands, answers }
     }
 
     /// What tokens have as `iss`, and where its discovery document is.

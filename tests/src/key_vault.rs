@@ -20,15 +20,15 @@ pub struct KeyVault {
 }
 
 impl KeyVault {
-    /// Starts the mock vault. Returns `None` if Python is not installed.
-    pub async fn start() -> Option<Self> {
+    /// Starts the mock vault. Returns
+    pub async fn start() -> Self {
         let (authority, folder) = (Authority::new(), tempfile::tempdir().expect("a folder"));
         let files = authority.issue("vault", &["127.0.0.1"]);
         let paths = [folder.path(), &files.cert, &files.key].map(|path| path.display().to_string());
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/key_vault.py");
-        let (process, port) = serve("python3", &[script, &paths[0], &paths[1], &paths[2]]).await?;
+        let (process, port) = serve("python3", &[script, &paths[0], &paths[1], &paths[2]]).await;
         let token = r#"{"access_token": "vault-token", "expires_in": "86400", "token_type": "Bearer"}"#;
-        Some(Self { authority, metadata_service: Origin::saying("200 OK", token).await, folder, port, process })
+        Self { authority, metadata_service: Origin::saying("200 OK", token).await, folder, port, process }
     }
 
     pub fn url(&self) -> String {

@@ -53,9 +53,9 @@ struct Machine {
 struct Objects(HashMap<&'static str, HashMap<String, Value>>);
 
 impl Kubelet {
-    /// `program` is what the image of every container starts. `None` if bubblewrap is not installed.
-    pub async fn start(cluster: Arc<KubernetesCluster>, program: PathBuf) -> Option<Self> {
-        run(&newest("bwrap"), &["--version"]).await?;
+    /// `program` is what the image of every container starts.
+    pub async fn start(cluster: Arc<KubernetesCluster>, program: PathBuf) -> Self {
+        run(&newest("bwrap"), &["--version"]).await;
         let folder = TempDir::new().expect("a folder");
         fs::write(folder.path().join("hosts"), "127.0.0.1 localhost\n").expect("a file");
         let logs = serve_logs(folder.path().to_path_buf()).await;
@@ -63,7 +63,7 @@ impl Kubelet {
         cluster.send("POST", "/api/v1/nodes", &json!({ "metadata": { "name": NODE, "labels": labels } })).await;
         let machine = Arc::new(Machine { cluster: cluster.clone(), folder: folder.path().to_path_buf(), program });
         let looking = tokio::spawn(look(machine, logs.address.port()));
-        Some(Self { cluster, folder, looking, _logs: logs })
+        Self { cluster, folder, looking, _logs: logs }
     }
 
     /// The pods of a namespace that are ready and not about to end, by name, with their addresses.

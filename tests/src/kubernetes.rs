@@ -41,8 +41,8 @@ pub struct KubernetesCluster {
 }
 
 impl KubernetesCluster {
-    /// Starts etcd and the API server. `None` if they are not installed.
-    pub async fn start() -> Option<Self> {
+    /// Starts etcd and the API server.
+    pub async fn start() -> Self {
         take_turn().await;
         let authority = Authority::new();
         let certificate = authority.issue("kubernetes", &["127.0.0.1", "localhost"]);
@@ -58,16 +58,16 @@ impl KubernetesCluster {
             &format!("--initial-cluster=default=http://{peers}"),
             "--unsafe-no-fsync",
         ];
-        let processes = vec![start(&newest("etcd"), &arguments).await?];
+        let processes = vec![start(&newest("etcd"), &arguments).await];
         fs::write(authority.folder().join("tokens.csv"), format!("{ADMIN},admin,admin,system:masters\n")).expect("a file");
         let mut cluster = Self { address, etcd, certificate, api: None, _processes: processes, authority };
         fs::write(cluster.kubeconfig(), cluster.kubeconfig_text()).expect("a file");
-        cluster.start_api().await?;
-        Some(cluster)
+        cluster.start_api().await;
+        cluster
     }
 
-    /// Starts the API server, also after [`Self::stop_api`], and waits until it is ready. `None` if it is not installed.
-    pub async fn start_api(&mut self) -> Option<()> {
+    /// Starts the API server, also after [`Self::stop_api`], and waits until it is ready.
+    pub async fn start_api(&mut self) {
         let arguments = [
             &format!("--etcd-servers=http://{}", self.etcd),
             "--bind-address=127.0.0.1",
@@ -86,14 +86,13 @@ impl KubernetesCluster {
             // So that a test can stop the server quickly and start it again.
             "--shutdown-delay-duration=0s",
         ];
-        self.api = Some(start(&newest("kube-apiserver"), &arguments).await?);
+        self.api = Some(start(&newest("kube-apiserver"), &arguments).await);
         let ready = look_for(START_TIMEOUT, async || {
             // A server that begins on a busy machine may take a connection and forget it.
             let answer = tokio::time::timeout(Duration::from_secs(3), self.try_send("GET", "/readyz", "")).await;
             answer.ok().flatten().filter(|answer| answer.status == 200)
         });
         ready.await.expect("the API server becomes ready");
-        Some(())
     }
 
     /// Ends the API server at once. What it knows stays in etcd.
@@ -101,8 +100,8 @@ impl KubernetesCluster {
         self.api.take().expect("it runs").end().await;
     }
 
-    /// Starts the controllers: they make ReplicaSets and pods for Deployments, and fill EndpointSlices. `None` if they are not installed.
-    pub async fn start_controllers(&mut self) -> Option<()> {
+    /// Starts the controllers: they make ReplicaSets and pods for Deployments, and fill EndpointSlices.
+    pub async fn start_controllers(&mut self) {
         let arguments = [
             &format!("--kubeconfig={}", self.kubeconfig().display()),
             "--leader-elect=false",
@@ -112,8 +111,7 @@ impl KubernetesCluster {
             &format!("--service-account-private-key-file={}", self.certificate.key.display()),
             &format!("--root-ca-file={}", self.ca().display()),
         ];
-        self._processes.push(start(&newest("kube-controller-manager"), &arguments).await?);
-        Some(())
+        self._processes.push(start(&newest("kube-controller-manager"), &arguments).await);
     }
 
     pub fn url(&self) -> String {
@@ -141,19 +139,19 @@ impl KubernetesCluster {
         )
     }
 
-    /// Runs a program such as `kubectl` or `helm` as the administrator, with this on its standard input. `None` if it is not installed.
-    pub async fn run(&self, program: &str, arguments: &[&str], input: &str) -> Option<Output> {
+    /// Runs a program such as `kubectl` or `helm` as the administrator, with this on its standard input.
+    pub async fn run(&self, program: &str, arguments: &[&str], input: &str) -> Output {
         let mut command = Command::new(newest(program));
         command.args(arguments).env("KUBECONFIG", self.kubeconfig()).env("HOME", self.authority.folder()).env("no_proxy", "*");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = match command.spawn() {
             Ok(child) => child,
-            Err(error) => return missing(program, &error),
+            Err(error) => missing(program, &error),
         };
         // It may end without reading all of it.
         let _ = child.stdin.take().expect("it is piped").write_all(input.as_bytes()).await;
         let output = tokio::time::timeout(PATIENCE, child.wait_with_output()).await;
-        Some(output.unwrap_or_else(|_elapsed| panic!("{program} {arguments:?} does not end")).expect("its output can be read"))
+        output.unwrap_or_else(|_elapsed| panic!("{program} {arguments:?} does not end")).expect("its output can be read")
     }
 
     /// Sends a request to the API server as the administrator. Panics if it is refused.
@@ -208,21 +206,5 @@ impl World for PodNetwork {
             }
             _ => self.real.connect(address),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_stopped_api_server_comes_back_with_its_objects() {
-        let Some(mut cluster) = KubernetesCluster::start().await else { return };
-        cluster.send("POST", "/api/v1/namespaces", &json!({ "metadata": { "name": "shop" } })).await;
-        cluster.stop_api().await;
-        cluster.start_api().await;
-        let listed = cluster.run("kubectl", &["get", "namespace", "shop", "--output=name"], "").await;
-        assert_eq!(crate::peers::printed(&listed.expect("it is installed with the server")), "namespace/shop\n");
     }
 }

@@ -17,8 +17,8 @@ pub struct Oauth2Proxy {
 }
 
 impl Oauth2Proxy {
-    /// Starts an oauth2-proxy that redirects users to `issuer` to log in. `None` if oauth2-proxy is not installed.
-    pub async fn start(authority: &Authority, issuer: &Issuer<'_>) -> Option<Self> {
+    /// Starts an oauth2-proxy that redirects users to `issuer` to log in.
+    pub async fn start(authority: &Authority, issuer: &Issuer<'_>) -> Self {
         let address = unused_address();
         let arguments = [
             &format!("--http-address={address}"),
@@ -38,8 +38,8 @@ impl Oauth2Proxy {
             // Callers speak plain HTTP in the tests.
             "--cookie-secure=false",
         ];
-        let process = start(&newest("oauth2-proxy"), &arguments).await?;
+        let process = start(&newest("oauth2-proxy"), &arguments).await;
         until_listening("oauth2-proxy", address).await;
-        Some(Self { address, _process: process })
+        Self { address, _process: process }
     }
 }

@@ -1,6 +1,6 @@
 //! Real OAuth client libraries that request tokens with their usual settings: Python's `authlib` and npm's `openid-client`.
 //!
-//! Both take the arguments that `tests/oauth_clients/` describes, and print the same lines. `None` means that one is not installed.
+//! Both take the arguments that `tests/oauth_clients/` describes, and print the same lines.
 
 use crate::{
     certificates::Authority,
@@ -13,19 +13,19 @@ macro_rules! script {
     };
 }
 
-pub async fn authlib(authority: &Authority, arguments: &[&str]) -> Option<String> {
+pub async fn authlib(authority: &Authority, arguments: &[&str]) -> String {
     let python = beside_build("authlib/bin/python").display().to_string();
     let environment = [("REQUESTS_CA_BUNDLE", authority.file())];
     let output = run_with(&environment, &python, &[&[script!("authlib_client.py")], arguments].concat()).await;
-    output.as_ref().map(printed)
+    printed(&output)
 }
 
-pub async fn openid_client(authority: &Authority, arguments: &[&str]) -> Option<String> {
+pub async fn openid_client(authority: &Authority, arguments: &[&str]) -> String {
     let packages = beside_build("peers/oauth_clients/node_modules");
     if let Err(error) = std::fs::metadata(&packages) {
-        return missing("npm's openid-client", &error);
+        missing("npm's openid-client", &error);
     }
     let environment = [("NODE_EXTRA_CA_CERTS", authority.file()), ("NODE_PATH", packages)];
     let output = run_with(&environment, &newest("node"), &[&[script!("openid_client.js")], arguments].concat()).await;
-    output.as_ref().map(printed)
+    printed(&output)
 }

@@ -16,16 +16,16 @@ pub struct Opa {
 }
 
 impl Opa {
-    /// Starts OPA with this policy. `None` if OPA is not installed.
-    pub async fn start(policy: &str) -> Option<Self> {
+    /// Starts OPA with this policy.
+    pub async fn start(policy: &str) -> Self {
         let address = unused_address();
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("policy.rego");
         std::fs::write(&file, policy).expect("a file");
         // Without the third option it asks the internet for its newest version.
         let arguments = ["run", "--server", "--skip-version-check", &format!("--addr={address}"), &file.display().to_string()];
-        let process = start(&newest("opa"), &arguments).await?;
+        let process = start(&newest("opa"), &arguments).await;
         until_listening("OPA", address).await;
-        Some(Self { address, _process: process, _folder: folder })
+        Self { address, _process: process, _folder: folder }
     }
 }

@@ -29,8 +29,8 @@ pub struct Pebble {
 }
 
 impl Pebble {
-    /// Starts Pebble, which resolves `names` to 127.0.0.1 and validates challenges there on `http_port`. `None` if it is not installed.
-    pub async fn start(names: &[&str], http_port: u16, wants_external_account: bool) -> Option<Self> {
+    /// Starts Pebble, which resolves `names` to 127.0.0.1 and validates challenges there on `http_port`.
+    pub async fn start(names: &[&str], http_port: u16, wants_external_account: bool) -> Self {
         let own = Authority::new();
         let server = NameServer::start().await;
         names.iter().for_each(|name| server.set(name, Says::addresses(1, &["127.0.0.1"])));
@@ -54,7 +54,7 @@ impl Pebble {
         command.stdin(Stdio::null()).stdout(File::create(own.folder().join("log")).expect("a file")).stderr(Stdio::null());
         let process = match command.spawn() {
             Ok(child) => Peer(child),
-            Err(error) => return missing("pebble", &error),
+            Err(error) => missing("pebble", &error),
         };
         for address in [address, management] {
             until_listening("pebble", address).await;
@@ -65,7 +65,7 @@ impl Pebble {
         let caller = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into()).with_safe_default_protocol_versions();
         let mut caller = caller.expect("versions").with_root_certificates(roots).with_no_client_auth();
         caller.resumption = rustls::client::Resumption::disabled();
-        Some(Self { address, own, connector: Arc::new(caller).into(), names: server, _process: process })
+        Self { address, own, connector: Arc::new(caller).into(), names: server, _process: process }
     }
 
     /// Returns the `[acme]` section that makes a node use this Pebble.

@@ -1,7 +1,6 @@
 //! Runs the external programs that tests need, such as curl.
 //!
-//! Without the program that it needs, a test passes and is listed as skipped; with `SHOAL_REQUIRE_PEERS=1` it fails.
-//! `.ci/run peers` installs all of them.
+//! Without the program that it needs, a test fails. `.ci/run peers` installs all of them.
 
 use crate::{
     heavy::take_turn,
@@ -18,42 +17,42 @@ use tokio::{
     process::{Child, ChildStdout, Command},
 };
 
-/// Runs a program to its end. `None` where it is not installed.
+/// Runs a program to its end.
 ///
 /// It may take minutes, so a client needs its own timeout for each response, such as `curl -m`.
-pub async fn run(program: &str, arguments: &[&str]) -> Option<Output> {
+pub async fn run(program: &str, arguments: &[&str]) -> Output {
     run_with(&[], program, arguments).await
 }
 
 /// As [`run`], with files or folders that environment variables name.
-pub(crate) async fn run_with(environment: &[(&str, PathBuf)], program: &str, arguments: &[&str]) -> Option<Output> {
+pub(crate) async fn run_with(environment: &[(&str, PathBuf)], program: &str, arguments: &[&str]) -> Output {
     let mut command = Command::new(program);
     command.args(arguments).env("no_proxy", "*");
     command.envs(environment.iter().map(|(name, path)| (name, path)));
     match output_of(&mut command).await {
-        Ok(output) => Some(output),
+        Ok(output) => output,
         Err(error) => missing(program, &error),
     }
 }
 
-/// Runs `shoal` to its end, with this on its standard input. `None` where `cargo test --workspace` has not built it.
-pub async fn shoal(arguments: &[&str], environment: &[(&str, &str)], input: &str) -> Option<Output> {
-    let program = shoal_program()?;
+/// Runs `shoal` to its end, with this on its standard input.
+pub async fn shoal(arguments: &[&str], environment: &[(&str, &str)], input: &str) -> Output {
+    let program = shoal_program();
     let mut command = Command::new(&program);
     command.args(arguments).env_clear().envs(environment.iter().copied()).kill_on_drop(true);
     let mut child = match command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn() {
         Ok(child) => child,
-        Err(error) => return missing(&program.display().to_string(), &error),
+        Err(error) => missing(&program.display().to_string(), &error),
     };
     // It may end without reading all of it.
     let _ = child.stdin.take().expect("it is piped").write_all(input.as_bytes()).await;
-    Some(within("shoal", child.wait_with_output()).await.expect("its output can be read"))
+    within("shoal", child.wait_with_output()).await.expect("its output can be read")
 }
 
-/// The file of `shoal`. `None` where `cargo test --workspace` has not built it.
-pub fn shoal_program() -> Option<PathBuf> {
+/// The file of `shoal`.
+pub fn shoal_program() -> PathBuf {
     let program = built_shoal();
-    if program.exists() { Some(program) } else { missing(&program.display().to_string(), &io::ErrorKind::NotFound.into()) }
+    if program.exists() { program } else { missing(&program.display().to_string(), &io::ErrorKind::NotFound) }
 }
 
 /// Where `shoal` is, if it has been built. `.ci/run` names a copy, because each start of `cargo` may replace the file.
@@ -74,57 +73,56 @@ pub(crate) fn newest(program: &str) -> String {
     if file.exists() { file.display().to_string() } else { program.to_string() }
 }
 
-/// Records the test as skipped because a program is missing, and returns `None`. With `SHOAL_REQUIRE_PEERS=1` the test fails instead.
-pub(crate) fn missing<T>(program: &str, error: &io::Error) -> Option<T> {
-    crate::skipped::note(program, error);
-    None
+/// Fails the test because a program is missing.
+pub fn missing(program: &str, why: &dyn std::fmt::Display) -> ! {
+    panic!("this test needs {program}: {why}\n`bash .ci/run peers` installs the programs of others")
 }
 
 /// A process that is killed when this is dropped.
 pub struct Peer(pub(crate) Child);
 
-/// Starts a program in the background. `None` if it is not installed.
-pub async fn start(program: &str, arguments: &[&str]) -> Option<Peer> {
+/// Starts a program in the background.
+pub async fn start(program: &str, arguments: &[&str]) -> Peer {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
     match command.spawn() {
-        Ok(child) => Some(Peer(child)),
+        Ok(child) => Peer(child),
         Err(error) => missing(program, &error),
     }
 }
 
-/// Starts a program in the background and reads what it prints. `None` if it is not installed.
-pub async fn read_lines(program: &str, arguments: &[&str]) -> Option<(Peer, Lines<BufReader<ChildStdout>>)> {
+/// Starts a program in the background and reads what it prints.
+pub async fn read_lines(program: &str, arguments: &[&str]) -> (Peer, Lines<BufReader<ChildStdout>>) {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).env("no_proxy", "*");
     match command.spawn() {
         Ok(mut child) => {
             let output = child.stdout.take().expect("its output is piped");
-            Some((Peer(child), BufReader::new(output).lines()))
+            (Peer(child), BufReader::new(output).lines())
         }
         Err(error) => missing(program, &error),
     }
 }
 
-/// Starts a server that prints the port of loopback on which it listens. `None` if it is not installed, or ends before that.
-pub async fn serve(program: &str, arguments: &[&str]) -> Option<(Peer, u16)> {
+/// Starts a server that prints the port of loopback on which it listens.
+pub async fn serve(program: &str, arguments: &[&str]) -> (Peer, u16) {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
     let mut child = match command.spawn() {
         Ok(child) => child,
-        Err(error) => return missing(program, &error),
+        Err(error) => missing(program, &error),
     };
     let mut line = String::new();
     let mut output = BufReader::new(child.stdout.take().expect("its output is piped"));
     let _ = started(program, output.read_line(&mut line)).await;
     match line.trim().parse() {
-        Ok(port) => Some((Peer(child), port)),
+        Ok(port) => (Peer(child), port),
         Err(_) => missing(program, &io::Error::other(format!("{arguments:?} has not started"))),
     }
 }
 
-/// Starts Envoy with this configuration, and without the socket and shared memory of hot restarts. `None` if it is not installed.
-pub async fn envoy(yaml: &str) -> Option<Peer> {
+/// Starts Envoy with this configuration, and without the socket and shared memory of hot restarts.
+pub async fn envoy(yaml: &str) -> Peer {
     take_turn().await;
     let program = beside_build("envoy/bin/envoy").display().to_string();
     start(&program, &["--disable-hot-restart", "--concurrency", "1", "--config-yaml", yaml]).await

@@ -36,11 +36,9 @@ pub fn listen() -> TcpListener {
     TcpListener::at(unused_address()).expect("the port is kept for this test")
 }
 
-/// Whether loopback has more addresses than 127.0.0.1, as on Linux. If not, as on macOS, the current test is noted as skipped.
-pub fn has_more_addresses() -> bool {
-    let Err(error) = bound_socket(([127, 100, 0, 2], 0).into()) else { return true };
-    crate::skipped::note("all of 127.0.0.0/8 on loopback", &error);
-    false
+/// Fails the test unless loopback has more addresses than 127.0.0.1, as it has on Linux and not on macOS.
+pub fn require_more_addresses() {
+    bound_socket(([127, 100, 0, 2], 0).into()).expect("this test needs all of 127.0.0.0/8 on loopback");
 }
 
 /// Keeps an address at which nothing listens, and returns it with its port.

@@ -5,7 +5,7 @@ use crate::{
     gateway::TOKEN,
     h1::Head,
     peers::{Peer, beside_build, built_shoal, missing, printed},
-    ports::has_more_addresses,
+    ports::require_more_addresses,
     wait::{look_for, within},
 };
 use std::{
@@ -23,27 +23,25 @@ use tokio::process::Command;
 pub struct Release(PathBuf);
 
 impl Release {
-    /// What `cargo test --workspace` has built. `None` if it has not.
-    pub fn current() -> Option<Self> {
+    /// What `cargo test --workspace` has built.
+    pub fn current() -> Self {
         Self::at(built_shoal(), "shoal, which `cargo test --workspace` builds")
     }
 
-    /// The release before this one, which `.ci/run released` has built from the history. `None` if it has not.
-    pub fn previous() -> Option<Self> {
+    /// The release before this one, which `.ci/run released` has built from the history.
+    pub fn previous() -> Self {
         Self::at(beside_build("released-6362f68b/shoal"), "the previous release, which `bash .ci/run released` builds")
     }
 
-    /// The last release without configuration documents, which `.ci/run released` builds. `None` if it has not been built.
-    pub fn before_documents() -> Option<Self> {
+    /// The last release without configuration documents, which `.ci/run released` builds.
+    pub fn before_documents() -> Self {
         Self::at(beside_build("released-63ca578/shoal"), "an earlier release, which `bash .ci/run released` builds")
     }
 
-    fn at(program: PathBuf, what: &str) -> Option<Self> {
+    fn at(program: PathBuf, what: &str) -> Self {
         // Each of its nodes has an address to itself.
-        if !has_more_addresses() {
-            return None;
-        }
-        if program.exists() { Some(Self(program)) } else { missing(what, &Error::from(ErrorKind::NotFound)) }
+        require_more_addresses();
+        if program.exists() { Self(program) } else { missing(what, &Error::from(ErrorKind::NotFound)) }
     }
 }
 

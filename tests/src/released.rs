@@ -75,18 +75,18 @@ impl ReleasedData {
         self.start(&self.configuration(), UNIX_EPOCH + Duration::from_secs(seconds)).await
     }
 
-    /// Restores the backup into an empty folder, and starts a node from it today. `None` where `shoal` is not built.
-    pub async fn start_restored(&self) -> Option<Gateway> {
+    /// Restores the backup into an empty folder, and starts a node from it today.
+    pub async fn start_restored(&self) -> Gateway {
         self.start_restored_at(crate::tokens::now()).await
     }
 
     /// Like `start_restored`, with the clock set to `seconds` since 1970.
-    pub async fn start_restored_at(&self, seconds: u64) -> Option<Gateway> {
+    pub async fn start_restored_at(&self, seconds: u64) -> Gateway {
         fs::write(self.file(), self.configuration()).expect("a file");
         let [backup, passphrase, file] =
             [self.source.join("backup"), self.source.join("passphrase"), self.file()].map(|it| it.display().to_string());
-        printed(&shoal(&["restore", &backup, "-c", &file, "--passphrase-file", &passphrase], &[("TOKEN", TOKEN)], "").await?);
-        Some(self.start(&self.configuration(), UNIX_EPOCH + Duration::from_secs(seconds)).await)
+        printed(&shoal(&["restore", &backup, "-c", &file, "--passphrase-file", &passphrase], &[("TOKEN", TOKEN)], "").await);
+        self.start(&self.configuration(), UNIX_EPOCH + Duration::from_secs(seconds)).await
     }
 
     /// Starts a node from the state directory of a pod. It reaches no API server, and its Gateways listen at this address.
@@ -119,7 +119,7 @@ impl ReleasedData {
     /// Runs a `shoal` command against the node's admin API, and returns its output. Panics unless it exits with one of `exit_codes`.
     pub async fn command(node: &Gateway, line: &str, exit_codes: &[i32]) -> String {
         let environment = [("SHOAL_ADMIN", &*node.admin().to_string()), ("SHOAL_TOKEN", TOKEN)];
-        let output = shoal(&line.split(' ').collect::<Vec<_>>(), &environment, "").await.expect("it is built");
+        let output = shoal(&line.split(' ').collect::<Vec<_>>(), &environment, "").await;
         assert!(
             output.status.code().is_some_and(|code| exit_codes.contains(&code)),
             "shoal {line}: {}",

@@ -22,8 +22,8 @@ pub struct TracedShop {
 }
 
 impl TracedShop {
-    /// `protocol` is `http` or `grpc`. With `has_logs`, each call also waits for a log record. `None` if the packages are not installed.
-    pub async fn start(protocol: &str, has_logs: bool) -> Option<Self> {
+    /// `protocol` is `http` or `grpc`. With `has_logs`, each call also waits for a log record.
+    pub async fn start(protocol: &str, has_logs: bool) -> Self {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/traced_shop.py");
         let mut command = Command::new(beside_build("opentelemetry/bin/python"));
         command
@@ -35,16 +35,16 @@ impl TracedShop {
             .kill_on_drop(true);
         let mut process = match command.spawn() {
             Ok(process) => process,
-            Err(error) => return missing("OpenTelemetry for Python", &error),
+            Err(error) => missing("OpenTelemetry for Python", &error),
         };
         let mut output = BufReader::new(process.stdout.take().expect("it is piped")).lines();
         let ports = started("the shop", output.next_line()).await.ok().flatten().unwrap_or_default();
         let ports: Vec<u16> = ports.split(' ').filter_map(|port| port.parse().ok()).collect();
         let [collector, service @ ..] = &ports[..] else {
-            return missing("OpenTelemetry for Python", &io::Error::other("the shop has not started"));
+            missing("OpenTelemetry for Python", &io::Error::other("the shop has not started"));
         };
         let service = service.try_into().expect("the service has two servers");
-        Some(Self { collector: *collector, service, input: process.stdin.take().expect("it is piped"), output, _process: process })
+        Self { collector: *collector, service, input: process.stdin.take().expect("it is piped"), output, _process: process }
     }
 
     /// What the collector gets next, without a call.

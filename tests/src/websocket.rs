@@ -1,7 +1,7 @@
 //! A minimal WebSocket implementation (RFC 6455): the handshake and short text messages.
 
-use crate::h1::Wire;
-use std::io;
+use crate::{Caller, Gateway, Origin, h1::Wire, wait::within};
+use std::{io, net::SocketAddr};
 
 /// The key and the answer to it that RFC 6455 1.3 gives as an example.
 pub const KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";
@@ -52,4 +52,42 @@ pub async fn receive(wire: &mut Wire) -> io::Result<Option<String>> {
             return Ok(None);
         }
     }
+}
+
+/// Greets, and sends every text back until the other side is gone.
+pub async fn echoing() -> Origin {
+    Origin::start(|exchange| {
+        Box::pin(async move {
+            if !exchange.request.fields.has("upgrade") {
+                return exchange.answer("200 OK", "", "ok").await;
+            }
+            exchange.hang_up();
+            exchange.say(welcome()).await?;
+            while let Some(text) = receive(&mut exchange.wire).await? {
+                send(&mut exchange.wire, &text, false).await?;
+            }
+            Ok(())
+        })
+    })
+    .await
+}
+
+pub async fn echo(caller: &mut Caller, text: &str) {
+    within("room to send", send(&mut caller.wire, text, true)).await.expect("the socket stands");
+    let echoed = within("an echo", receive(&mut caller.wire)).await.expect("the socket stands");
+    assert_eq!(echoed.as_deref(), Some(text));
+}
+
+pub async fn open(gateway: &Gateway, path: &str) -> Caller {
+    open_at(gateway.main(), path).await
+}
+
+pub async fn open_at(address: SocketAddr, path: &str) -> Caller {
+    let mut caller = Caller::connect(address).await;
+    caller.send(hello(path)).await;
+    let head = caller.head().await;
+    assert!(head.start.starts_with("HTTP/1.1 101 "), "{}", head.start);
+    assert_eq!(head.fields.get("sec-websocket-accept"), Some(ACCEPT));
+    assert_eq!(head.fields.get("upgrade"), Some("websocket"));
+    caller
 }

@@ -1,6 +1,7 @@
 //! What a caller, an endpoint and an operator can rely on, each as one sentence.
 //!
-//! Every test starts a whole node on loopback from the text of a configuration, and meets it only over sockets.
+//! Every test starts a whole node on loopback from the text of a configuration, and meets it only over sockets. Tests that depend on
+//! time have a paused clock, and sockets in memory. Those that need other programs or the real clock are in `system.rs`.
 
 #![expect(clippy::disallowed_methods, reason = "a node is met from outside here, over real sockets and with real files")]
 
@@ -9,13 +10,11 @@ mod journeys {
     mod actors;
     mod addresses;
     mod admin;
-    mod applications;
     mod attempts;
     mod audit;
     mod balancing;
     mod bans;
     mod base_paths;
-    mod basic_authentication;
     mod bodies;
     mod bounds;
     mod browser_logins;
@@ -39,7 +38,6 @@ mod journeys {
     mod cut_regions;
     mod deadlines;
     mod described;
-    mod discovery;
     mod documents;
     mod drain;
     mod drained;
@@ -48,27 +46,21 @@ mod journeys {
     mod entra;
     mod envoy_limits;
     mod events;
+    mod examples;
     mod external_auth;
     mod fallbacks;
     mod files;
     mod floods;
     mod forwarding;
-    mod frameworks;
     mod framing;
     mod grpc;
-    mod grpc_callers;
-    mod grpc_conformance;
     mod h2;
     mod h2_callers;
     mod h2_endpoints;
-    mod helm;
     mod hints;
     mod https;
-    mod issuer_logins;
-    mod issuers;
     mod judging;
     mod key_import;
-    mod key_vault;
     mod keys;
     mod kubernetes;
     mod latency;
@@ -78,35 +70,28 @@ mod journeys {
     mod login_pages;
     mod login_refreshes;
     mod login_setups;
-    mod logins;
     mod loops;
     mod mcp;
     mod mirrors;
     mod moving;
     mod names;
     mod node_overload;
-    mod oauth_clients;
-    mod objects;
     mod operators;
     mod otlp;
     mod overload;
     mod owners;
     mod panics;
     mod paths;
-    mod peers;
     mod placeholders;
     mod policy_services;
     mod problems;
     mod processors;
-    mod proxied_endpoints;
     mod proxy_protocol;
     mod queues;
     mod quotas;
     mod readme;
-    mod redis;
     mod released;
     mod reload;
-    mod requests;
     mod resets;
     mod restarts;
     mod retries;
@@ -115,7 +100,6 @@ mod journeys {
     mod routing;
     mod rules;
     mod slow;
-    mod socket_activation;
     mod starting;
     mod streaming;
     mod targets;
@@ -125,7 +109,6 @@ mod journeys {
     mod tokens;
     mod traces;
     mod transparent;
-    mod upgrades;
     mod upstream_credentials;
     mod usage;
     mod users;
@@ -133,5 +116,4 @@ mod journeys {
     mod webhooks;
     mod websocket;
     mod windows_logins;
-    mod workers;
 }

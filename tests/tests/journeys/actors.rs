@@ -1,10 +1,10 @@
 //! Requests are served whatever happens to actors: they never wait for one.
 
-use super::websocket;
 use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Gateway, Origin, ask, get, in_front_of,
     wait::{PATIENCE, eventually, eventually_some, look_for, until, within},
+    websocket,
 };
 use std::{
     collections::BTreeMap,

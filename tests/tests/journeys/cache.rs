@@ -6,49 +6,23 @@ mod purges;
 mod region;
 
 use serde_json::{Value, json};
-use shoal_tests::{Answer, Caller, Gateway, Origin, ask, http2::H2Caller, in_front_of, machine::Machine, peers, request, wait::eventually};
-use std::{
-    net::SocketAddr,
-    sync::atomic::{AtomicUsize, Ordering::SeqCst},
-    time::Duration,
+use shoal_tests::{
+    Answer, Gateway, Origin, ask,
+    http2::H2Caller,
+    in_front_of,
+    machine::Machine,
+    peers,
+    setups::cache::{MINUTE, body, counter, send},
+    wait::eventually,
 };
+use std::time::Duration;
 
 const ADMIN: &str = "[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n";
-const MINUTE: &str = "say: cache-control: max-age=60";
-
-/// An endpoint whose bodies are `1`, `2` and so on. A request says the headers of its response in `say`, its status in `status`, and in
-/// `pad` how many dots follow the number.
-async fn counter() -> Origin {
-    let count = AtomicUsize::new(0);
-    Origin::start(move |exchange| {
-        let number = count.fetch_add(1, SeqCst) + 1;
-        Box::pin(async move {
-            let asked = exchange.request.fields.clone();
-            let fields: String = asked.all("say").iter().map(|line| format!("{line}\r\n")).collect();
-            let status = asked.get("status").unwrap_or("200");
-            let pad = asked.get("pad").map_or(0, |pad| pad.parse().expect("a number"));
-            let body = if status == "304" { String::new() } else { format!("{number}{}", ".".repeat(pad)) };
-            exchange.answer(&format!("{status} Said"), &fields, body).await
-        })
-    })
-    .await
-}
 
 /// A node with these keys in its only route.
 async fn cached(keys: &str) -> (Gateway, Origin) {
     let origin = counter().await;
     (Gateway::start(&format!("{ADMIN}{}", in_front_of(&origin.url(), keys))).await, origin)
-}
-
-async fn send(address: SocketAddr, line: &str, fields: &[&str]) -> Answer {
-    let mut caller = Caller::connect(address).await;
-    caller.send(request(line, fields, "")).await;
-    caller.answer_to(line.split(' ').next().expect("a method")).await
-}
-
-/// The body of the response to a GET, which says which fetch it is of.
-async fn body(address: SocketAddr, path: &str, fields: &[&str]) -> String {
-    send(address, &format!("GET {path}"), fields).await.text()
 }
 
 /// `Cache-Status` without the time that is left.
@@ -206,12 +180,12 @@ async fn operators_see_what_is_stored_and_why_not() {
     let admin = gateway.admin().to_string();
     let token = gateway.admin_token();
     let run = async |arguments: &[&str]| {
-        let output = peers::shoal(arguments, &[("SHOAL_ADMIN", &admin), ("SHOAL_TOKEN", &token)], "").await?;
-        Some(peers::printed(&output).split_whitespace().collect::<Vec<_>>().join(" "))
+        let output = peers::shoal(arguments, &[("SHOAL_ADMIN", &admin), ("SHOAL_TOKEN", &token)], "").await;
+        peers::printed(&output).split_whitespace().collect::<Vec<_>>().join(" ")
     };
-    let Some(shown) = run(&["cache"]).await else { return };
+    let shown = run(&["cache"]).await;
     assert!(shown.contains("all anonymous 1 2 KiB 33 % 1 0 0 0 0 2 0") && shown.contains("all 1 set_cookie the response has"), "{shown}");
-    let explain = async |url| run(&["explain", "GET", url]).await.expect("it has run before");
+    let explain = async |url| run(&["explain", "GET", url]).await;
     let stored = explain("http://shop.test/a").await;
     let unstored = explain("http://shop.test/b").await;
     assert!(stored.contains("cache hit per anonymous fresh for") && stored.contains("tags at:shop.test"), "{stored}");
@@ -219,9 +193,9 @@ async fn operators_see_what_is_stored_and_why_not() {
     let requests = order(&gateway, "GET /v1/requests", json!({})).await.json();
     let unstored = requests["items"].as_array().into_iter().flatten().find(|it| it["path"] == "/b").expect("it is remembered");
     assert_eq!((&unstored["cache"], &unstored["not_stored"]), (&json!("miss"), &json!("set_cookie")));
-    let told = run(&["requests", unstored["request_id"].as_str().expect("an id")]).await.expect("it has run before");
+    let told = run(&["requests", unstored["request_id"].as_str().expect("an id")]).await;
     assert!(told.contains("cache miss: the response was fetched; not stored: the response has Set-Cookie"), "{told}");
-    assert!(run(&["cache", "purge", "--tag", "at:shop.test"]).await.is_some_and(|said| said.starts_with("purged on")));
+    assert!(run(&["cache", "purge", "--tag", "at:shop.test"]).await.starts_with("purged on"));
     assert_eq!(body(gateway.main(), "/a", &[]).await, "3");
 }
 

@@ -2,25 +2,12 @@
 
 use serde_json::{Value, json};
 use shoal_tests::{
-    Origin,
-    cluster::{Cluster, Node, Seat, together},
-    get, in_front_of,
+    cluster::Node,
+    get,
+    setups::cluster_limits::{STATUS, limited},
     wait::eventually,
 };
 use tokio::time::Instant;
-
-const STATUS: &str = "/ratelimit/status?limit=few&key=127.0.0.1";
-
-/// Three nodes in two regions that serve the same, with this limit.
-async fn limited(limit: &str) -> (Cluster, [Seat; 3], [Node; 3], Origin) {
-    let cluster = Cluster::new();
-    let origin = Origin::ok().await;
-    let rest = format!("{}\n[limit.few]\n{limit}\n", in_front_of(&origin.url(), "limit = \"few\""));
-    let (seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
-    // What a node admits in its first seconds is charged, but may be missing from the total that the status shows.
-    tokio::time::sleep(Duration::from_secs(3)).await;
-    (cluster, seats, nodes, origin)
-}
 
 /// Waits until all nodes know of so many requests.
 async fn known(nodes: &[Node], admitted: u64) -> Vec<Value> {
@@ -81,27 +68,6 @@ async fn a_strict_limit_is_exact_for_callers_that_ask_all_nodes_at_once() {
         refused += usize::from(answer.await.expect("it is answered").status == 429);
     }
     assert_eq!((origin.count(), refused), (5, 55));
-}
-
-#[tokio::test]
-async fn while_the_owner_does_not_answer_a_strict_limit_with_deny_admits_no_request() {
-    let limit = "rate = \"9/h\"\nburst = 9\nstrict = \"cluster\"\npartitioned = \"deny\"\nwait = \"500ms\"";
-    let (_cluster, _seats, nodes, origin) = limited(limit).await;
-    assert_eq!(get(nodes[0].main(), "/").await.status, 200);
-    let mut frozen = None;
-    for node in &nodes {
-        // The one whose own bucket has less than before owns the key of the whole cluster.
-        if node.get(STATUS).await.json()["here"]["admitted"] == 1 {
-            frozen = Some(node);
-        }
-    }
-    let frozen = frozen.expect("one node has counted it");
-    let thaw = frozen.freeze().await;
-    let other = nodes.iter().find(|node| node.main() != frozen.main()).expect("there are three");
-    get(other.main(), "/").await.refuses(429, "E4290");
-    assert_eq!(origin.count(), 1);
-    eventually("another owner", async || get(other.main(), "/").await.status == 200).await;
-    drop(thaw);
 }
 
 #[tokio::test(start_paused = true)]

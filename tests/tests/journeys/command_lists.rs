@@ -6,13 +6,13 @@ use shoal_tests::{Caller, Gateway, ask, get, listener, peers, wait::eventually};
 const ADMIN: &str = "[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n";
 
 /// What a command prints to standard output and to standard error.
-async fn command(gateway: &Gateway, arguments: &[&str]) -> Option<(String, String)> {
+async fn command(gateway: &Gateway, arguments: &[&str]) -> (String, String) {
     let address = gateway.admin().to_string();
     let token = gateway.admin_token();
-    let output = peers::shoal(arguments, &[("SHOAL_ADMIN", &*address), ("SHOAL_TOKEN", &*token)], "").await?;
+    let output = peers::shoal(arguments, &[("SHOAL_ADMIN", &*address), ("SHOAL_TOKEN", &*token)], "").await;
     let [out, err] = [output.stdout, output.stderr].map(|printed| String::from_utf8(printed).expect("text"));
     assert!(output.status.success(), "{err}");
-    Some((out, err))
+    (out, err)
 }
 
 fn limited_routes(count: usize) -> String {
@@ -27,16 +27,13 @@ async fn a_list_that_is_cut_says_so() {
         get(gateway.main(), path).await;
     }
     for kind in ["requests", "events"] {
-        if peers::shoal_program().is_none() {
-            return;
-        }
         eventually(kind, async || {
-            let (all, notes) = command(&gateway, &[kind, "-o", "json"]).await.expect("it is built");
+            let (all, notes) = command(&gateway, &[kind, "-o", "json"]).await;
             assert!(!notes.contains("older"), "{notes}");
             serde_json::from_str::<Vec<Value>>(&all).expect("a list").len() >= 2
         })
         .await;
-        let (_, notes) = command(&gateway, &[kind, "-n", "1"]).await.expect("it is built");
+        let (_, notes) = command(&gateway, &[kind, "-n", "1"]).await;
         assert!(notes.contains(&format!("there are older {kind} than these 1; -n shows up to 500")), "{notes}");
     }
 }
@@ -45,7 +42,7 @@ async fn a_list_that_is_cut_says_so() {
 async fn the_limits_of_members_do_not_end_with_their_first_page() {
     let gateway = Gateway::start(&format!("{ADMIN}{}", limited_routes(510))).await;
     assert_eq!(get(gateway.main(), "/509").await.status, 200);
-    let Some((printed, _)) = command(&gateway, &["limits", "--cluster", "-o", "json"]).await else { return };
+    let (printed, _) = command(&gateway, &["limits", "--cluster", "-o", "json"]).await;
     let page: Value = serde_json::from_str(&printed).expect("JSON");
     let limits = page["members"]["node"]["items"].as_array().expect("a list");
     assert_eq!((limits.len(), &limits[509]["requests"]["granted"]), (510, &Value::from(1)));

@@ -1,82 +1,12 @@
-//! Responses are compressed for callers that accept it. curl decodes them, which has none of our code.
+//! Responses are compressed for callers that accept it.
 
 use shoal_tests::{
     Caller, Gateway, Origin,
     h2::{self, Frame, Framed},
-    in_front_of, listener,
-    peers::{printed, read_lines, run},
-    request,
+    in_front_of, listener, request,
+    setups::compression::{PLAIN, numbers},
     wait::{until, within},
 };
-use std::sync::Arc;
-use tokio::sync::Notify;
-
-const PLAIN: &str = "content-type: text/plain\r\n";
-
-fn numbers() -> String {
-    (0..50_000).map(|number| format!("{number}\n")).collect()
-}
-
-#[tokio::test]
-async fn curl_decodes_what_it_asked_for() {
-    let origin = Origin::start(|exchange| {
-        Box::pin(async move { exchange.answer("200 OK", "content-type: text/plain\r\netag: \"v1\"\r\n", numbers()).await })
-    })
-    .await;
-    let gateway = Gateway::start(&in_front_of(&origin.url(), "compress = true")).await;
-    let url = format!("http://{}/", gateway.main());
-    for version in ["--http1.1", "--http2-prior-knowledge", "--http1.0"] {
-        for coding in ["zstd", "br", "gzip"] {
-            let accepted = format!("accept-encoding: {coding}");
-            let written = "\n%{size_download} %header{content-encoding} %header{etag}";
-            let Some(output) = run("curl", &["-sS", "-m", "20", version, "--compressed", "-H", &accepted, "-w", written, &url]).await
-            else {
-                return;
-            };
-            let (body, about) =
-                printed(&output).rsplit_once('\n').map(|(body, about)| (body.to_string(), about.to_string())).expect("lines");
-            assert!(body == numbers(), "{version} {coding}: {} bytes", body.len());
-            let (size, about) = about.split_once(' ').expect("words");
-            assert_eq!(about, format!("{coding} \"v1~{coding}\""), "{version}");
-            assert!(size.parse::<usize>().expect("a size") < numbers().len() / 2, "{version} {coding}: {size}");
-        }
-    }
-}
-
-#[tokio::test]
-async fn a_compressed_line_arrives_before_the_next_one_is_sent() {
-    let next = Arc::new(Notify::new());
-    let origin = Origin::start({
-        let next = next.clone();
-        move |exchange| {
-            let next = next.clone();
-            Box::pin(async move {
-                exchange.say(format!("HTTP/1.1 200 OK\r\n{PLAIN}transfer-encoding: chunked\r\n\r\n")).await?;
-                for line in 0..5 {
-                    next.notified().await;
-                    exchange.chunk(format!("line {line}\n")).await?;
-                }
-                exchange.chunk("").await
-            })
-        }
-    })
-    .await;
-    let gateway = Gateway::start(&in_front_of(&origin.url(), "compress = true")).await;
-    let url = format!("http://{}/", gateway.main());
-    for coding in ["zstd", "br", "gzip"] {
-        let accepted = format!("accept-encoding: {coding}");
-        let Some((curl, mut lines)) = read_lines("curl", &["-sSN", "-m", "20", "--compressed", "-H", &accepted, &url]).await else {
-            return;
-        };
-        for line in 0..5 {
-            next.notify_one();
-            let read = within("a line", lines.next_line()).await.expect("text").expect("a line");
-            assert_eq!(read, format!("line {line}"), "{coding}");
-        }
-        assert_eq!(within("the end", lines.next_line()).await.expect("text"), None);
-        curl.ended().await;
-    }
-}
 
 #[tokio::test]
 async fn a_caller_that_holds_a_compressed_response_need_not_get_it_again() {

@@ -1,6 +1,5 @@
 //! Limits on requests at once: what holds a place, what gives it back, and what refused callers and operators are told.
 
-use super::websocket;
 use serde_json::json;
 use shoal_tests::{
     Answer, Caller, Gateway, Origin, ask,
@@ -9,6 +8,7 @@ use shoal_tests::{
     http2::{self, H2Caller},
     in_front_of, request,
     wait::eventually,
+    websocket,
 };
 use std::net::SocketAddr;
 

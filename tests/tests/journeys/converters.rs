@@ -1,42 +1,8 @@
-//! `shoal convert` for nginx: against nginx itself, and with files as people have them.
+//! `shoal convert` for nginx, with files as people have them.
 
 mod kong;
 
-use shoal_tests::peers::{run, shoal, shoal_program};
-use std::fs;
-
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/nginx");
-
-async fn compared_with_nginx(arguments: &[&str]) {
-    let (Some(program), Some(_)) = (shoal_program(), run("nginx", &["-v"]).await) else { return };
-    let script = format!("{FOLDER}/compare.py");
-    let program = program.display().to_string();
-    let Some(output) = run("python3", &[&["-B", &script, &program], arguments].concat()).await else { return };
-    assert!(output.status.success(), "{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-}
-
-#[tokio::test]
-async fn no_request_that_nginx_refuses_is_forwarded_where_locations_overlap() {
-    for seeds in [["2", "3"], ["4", "5"], ["6", "8"]] {
-        compared_with_nginx(&["seeds", seeds[0], seeds[1]]).await;
-    }
-}
-
-#[tokio::test]
-async fn the_common_idioms_are_answered_as_by_nginx_and_each_missing_protection_is_noticed() {
-    compared_with_nginx(&["weakened", &format!("{FOLDER}/shop.conf")]).await;
-}
-
-#[tokio::test]
-async fn a_file_with_a_login_named_locations_and_pages_for_errors_converts_whole_and_is_answered_as_by_nginx() {
-    let path = format!("{FOLDER}/grown.conf");
-    let Some(converted) = convert(&[("nginx.conf", &fs::read_to_string(&path).expect("the file"))], &[]).await else { return };
-    assert!(converted.status == 0 && converted.said.contains(" 0 lost") && !converted.text.contains("priority"), "{}", converted.text);
-    // All requests at once may take longer than one program is given.
-    for part in 0..6 {
-        compared_with_nginx(&["part", &part.to_string(), "6", &path]).await;
-    }
-}
+use shoal_tests::setups::converters::convert;
 
 #[tokio::test]
 async fn a_limit_by_a_map_leaves_out_the_networks_of_geo() {
@@ -44,7 +10,7 @@ async fn a_limit_by_a_map_leaves_out_the_networks_of_geo() {
         map $inside $counted { 0 $binary_remote_addr; 1 ''; }
         limit_req_zone $counted zone=outside:1m rate=5r/s;
         server { location / { limit_req zone=outside; proxy_pass http://app; } }";
-    let Some(converted) = convert(&[("nginx.conf", file)], &[]).await else { return };
+    let converted = convert(&[("nginx.conf", file)], &[]).await;
     assert!(
         converted.status == 0 && converted.text.contains("when  = '((cidr(\"10.0.0.0/8\").containsIP(client_ip)"),
         "{}",
@@ -58,7 +24,7 @@ async fn a_header_that_refusals_lose_on_the_way_to_a_named_location_gets_a_comme
         location /guarded { deny 10.0.0.0/8; try_files /dev/null @app; }
         location /open { try_files /dev/null @app; }
         location @app { add_header X-App shop; proxy_pass http://app; } }";
-    let Some(converted) = convert(&[("nginx.conf", file)], &[]).await else { return };
+    let converted = convert(&[("nginx.conf", file)], &[]).await;
     let has_comment = |id| converted.route(id).contains("`add_header` (nginx.conf:1)");
     assert_eq!(["guarded", "open"].map(has_comment), [true, false], "{}", converted.text);
 }
@@ -67,46 +33,8 @@ async fn a_header_that_refusals_lose_on_the_way_to_a_named_location_gets_a_comme
 async fn a_rewritten_prefix_that_an_if_divides_stays_open() {
     let file = "server { location /shop { if ($http_x_beta != 1) { set $stage plain; } proxy_set_header X-Stage $stage;
         rewrite ^/shop(.*) /v1/$1 break; proxy_pass http://app; } }";
-    let Some(converted) = convert(&[("nginx.conf", file)], &[]).await else { return };
+    let converted = convert(&[("nginx.conf", file)], &[]).await;
     assert!(converted.status == 0 && !converted.text.contains("This route is closed"), "{}", converted.text);
-}
-
-struct Converted {
-    status: i32,
-    text: String,
-    said: String,
-}
-
-impl Converted {
-    /// The lines of the route with this id, with its comments.
-    fn route(&self, id: &str) -> String {
-        let squeezed =
-            |table: &str| table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n").collect::<String>();
-        let found = self.text.split("\n\n").map(squeezed).find(|table| table.contains(&format!("\nid = \"{id}\"\n")));
-        found.unwrap_or_else(|| panic!("no route {id} in\n{}", self.text))
-    }
-
-    fn is_closed(&self, id: &str) -> bool {
-        self.route(id).contains("This route is closed")
-    }
-}
-
-/// Converts the first of the files. What it prints has to pass `check`.
-async fn convert(files: &[(&str, &str)], flags: &[&str]) -> Option<Converted> {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = |name: &str| folder.path().join(name).display().to_string();
-    for (name, text) in files {
-        fs::create_dir_all(folder.path().join(name).parent().expect("it is in the folder")).expect("a folder");
-        fs::write(path(name), text).expect("a file");
-    }
-    let output = shoal(&[&["convert", &path(files[0].0)], flags].concat(), &[], "").await?;
-    let [text, said] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("a text"));
-    if !text.is_empty() {
-        fs::write(path("shoal.toml"), &text).expect("a file");
-        let checked = shoal(&["check", "--without-secrets", &path("shoal.toml")], &[], "").await?;
-        assert!(checked.status.success(), "{text}{checked:?}");
-    }
-    Some(Converted { status: output.status.code().expect("a status"), text, said })
 }
 
 #[tokio::test]
@@ -115,11 +43,11 @@ async fn includes_are_read_from_a_copy_of_the_folder_or_from_what_nginx_prints()
     let site = "server {\n  location /a/ {\n    include parts/a;\n  }\n}\n";
     let part = "deny 10.0.0.0/8;\nproxy_pass http://a:1;\n";
     let files = [("nginx.conf", &*format!("\u{feff}{main}")), ("conf.d/site.conf", site), ("conf.d/old.conf~", "{"), ("parts/a", part)];
-    let Some(from_disk) = convert(&files, &[]).await else { return };
+    let from_disk = convert(&files, &[]).await;
     let sections = [("nginx.conf", main), ("conf.d/site.conf", site), ("parts/a", part)];
     let printed: String = sections.iter().map(|(name, text)| format!("# configuration file /etc/nginx/{name}:\n{text}\n")).collect();
     let printed = format!("nginx: the configuration file /etc/nginx/nginx.conf syntax is ok\n{printed}");
-    let from_dump = convert(&[("nginx.conf", &printed)], &[]).await.expect("it is built");
+    let from_dump = convert(&[("nginx.conf", &printed)], &[]).await;
     assert_eq!((from_disk.status, &from_disk.text), (0, &from_dump.text), "{}", from_disk.said);
     assert!(
         from_disk.route("a").contains("# conf.d/site.conf:2: location /a/\n") && from_disk.route("a").contains("deny = [\"10.0.0.0/8\"]")
@@ -141,7 +69,7 @@ async fn what_is_unknown_or_missing_closes_its_block_and_no_other_unless_it_is_i
             location ~ ^/ahead/(?!x) { return 200; }
         }
         server { server_name c.test; if ($request_body ~ evil) { rewrite ^ /refused last; } location / { return 200; } }";
-    let Some(converted) = convert(&[("site.conf", text)], &[]).await else { return };
+    let converted = convert(&[("site.conf", text)], &[]).await;
     assert!(
         converted.status == 1 && converted.said.contains("closed: `include` (site.conf:4): `auth.conf` is missing"),
         "{}",
@@ -161,7 +89,7 @@ async fn what_is_unknown_or_missing_closes_its_block_and_no_other_unless_it_is_i
         assert!(converted.is_closed(id), "{id}");
     }
     assert!(!converted.is_closed("b-test-open") && converted.route("b-test-if").contains("\n# respond = { status = 200 }\n"));
-    let ignoring = convert(&[("site.conf", text)], &["--ignore", "geoip_country"]).await.expect("it is built");
+    let ignoring = convert(&[("site.conf", text)], &["--ignore", "geoip_country"]).await;
     assert!(!ignoring.is_closed("a-test-root") && ignoring.route("a-test-root").contains("# ignored: `geoip_country` (site.conf:1)"));
 }
 
@@ -172,29 +100,11 @@ async fn variables_of_templates_stay_variables_and_no_secret_is_printed() {
         location /b/ { proxy_pass http://b:1; proxy_set_header X-Api-Key hush3; rewrite ^/b/(.*) /$1?token=hush4 break; }
         location /c/ { secure_link_secret hush5; if ($arg_a = hush6) { return 403; } proxy_pass http://ann:hush7@c:1; } # hush8
     }";
-    let Some(converted) = convert(&[("default.conf.template", text)], &[]).await else { return };
+    let converted = convert(&[("default.conf.template", text)], &[]).await;
     assert!(!converted.text.contains("hush") && !converted.said.contains("hush"), "{}{}", converted.text, converted.said);
     for part in ["\"0.0.0.0:${PORT}\"", "\"http://${APP_HOST}:3000\"", "{ env = \"X_API_KEY\" }", "{ env = \"X_API_KEY_2\" }"] {
         assert!(converted.text.contains(part), "{part} in {}", converted.text);
     }
-}
-
-#[tokio::test]
-async fn the_servers_of_certbot_become_listeners_and_a_burst_admits_one_more() {
-    let text = "limit_req_zone $binary_remote_addr zone=api:1m rate=10r/m;
-        server { listen 443 ssl; listen [::]:443 ssl; server_name a.test; ssl_certificate a.pem; ssl_certificate_key a.key;
-            location / { limit_req zone=api burst=2 nodelay; proxy_pass http://unix:/run/a.sock; } }
-        server { if ($host = a.test) { return 301 https://$host$request_uri; } listen 80; server_name a.test; return 404; }";
-    let Some(converted) = convert(&[("site", text)], &[]).await else { return };
-    for part in ["[\"0.0.0.0:443\", \"[::]:443\"]", "rate  = \"10/min\"\nburst = 3\n", "\"unix:/run/a.sock\""] {
-        assert!(converted.status == 0 && converted.text.contains(part), "{part} in {}", converted.text);
-    }
-    assert!(
-        converted
-            .route("a-test-other")
-            .contains("match = \"a.test/**\"\nlisten = [\"http\"]\nredirect = { scheme = \"https\", status = 301 }")
-    );
-    assert!(converted.route("a-test-other-2").contains("match = \"/**\"\nlisten = [\"http\"]\nrespond = { status = 404 }"));
 }
 
 #[tokio::test]
@@ -218,7 +128,7 @@ async fn a_route_is_closed_if_its_guards_would_believe_other_senders_than_in_ngi
         (from("0.0.0.0/0", ""), "$host", [true, true, true, false]),
         (from("0.0.0.0/0", "real_ip_recursive on;"), "$host", [false, true, false, false]),
     ] {
-        let Some(converted) = convert(&[("nginx.conf", &file(&trusted, told))], &[]).await else { return };
+        let converted = convert(&[("nginx.conf", &file(&trusted, told))], &[]).await;
         assert_eq!(["office", "asked", "limited", "open"].map(|id| converted.is_closed(id)), closed, "{}", converted.text);
         assert!(converted.text.contains("\"client_ip\"") && !converted.text.contains("header:x-forwarded"), "{}", converted.text);
         assert_eq!(converted.route("open").contains("x-forwarded-host = \"{host}\""), !trusted.is_empty(), "{}", converted.text);
@@ -237,7 +147,7 @@ async fn a_setting_stays_with_its_location_and_a_route_that_is_too_wide_offers_n
             location = /first { gzip on; proxy_pass http://127.0.0.1:9381; }
             location = /second { gzip on; proxy_pass http://127.0.0.1:9381; }
             location /api { proxy_pass http://pool; location ~ ^/api/(?!public) { proxy_pass http://pool; } } }";
-    let Some(converted) = convert(&[("nginx.conf", file)], &[]).await else { return };
+    let converted = convert(&[("nginx.conf", file)], &[]).await;
     let text = &converted.text;
     assert!(
         converted.route("root").contains("headers = { cache-control = \"max-age=31536000\" }") && !text.contains("on_success"),
@@ -262,7 +172,7 @@ async fn a_secret_in_a_map_or_an_if_closes_its_route_or_becomes_a_variable() {
             location = /c { if ($http_x_token != hunter2) { return 403; } proxy_pass http://app; }
             location = /d { if ($http_x_forwarded_for ~ ^10) { return 403; } proxy_pass http://app; }
             location = /e { if ($http_user_agent = '') { return 444; } proxy_pass http://app; } }";
-    let Some(converted) = convert(&[("nginx.conf", file)], &[]).await else { return };
+    let converted = convert(&[("nginx.conf", file)], &[]).await;
     assert_eq!(["a", "b", "c", "d", "e"].map(|id| converted.is_closed(id)), [true, false, true, true, false], "{}", converted.text);
     assert!(converted.route("b").contains("{ env = \"X_TENANT\" }"), "{}", converted.text);
     assert!(!converted.text.contains("hunter2") && !converted.text.contains("k7Qw"), "{}", converted.text);
@@ -276,7 +186,7 @@ async fn a_broken_or_endless_file_is_refused_with_its_place() {
         ("http { include /no/such/folder/*.conf; }", "`/no/such/folder/*.conf` is missing"),
         (&format!("server {{ }} #{}", "x".repeat(17 << 20)), "more than 16 MiB"),
     ] {
-        let Some(converted) = convert(&[("n.conf", text)], &[]).await else { return };
+        let converted = convert(&[("n.conf", text)], &[]).await;
         assert!(converted.status == 1 && converted.text.is_empty() && converted.said.contains(said), "{}", converted.said);
     }
 }

@@ -16,6 +16,7 @@ use shoal_tests::{
     get,
     ports::unused_address,
     regions::RegionLink,
+    setups::documents::{forwarding, own_file, saying},
     wait::{eventually, until},
 };
 use std::{
@@ -25,10 +26,6 @@ use std::{
 
 const EU: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 1));
 const US: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
-
-fn own_file(config: &str) -> String {
-    format!("[listen.main]\nbind = \"127.0.0.1:0\"\nserve = [\"health\"]\n[config]\nsource = \"cluster\"\n{config}\n")
-}
 
 /// Nodes `a` and `b` in one region, and `c` in the other.
 async fn start(seats: &[Seat; 3], link: &RegionLink) -> [Node; 3] {
@@ -53,14 +50,6 @@ async fn applied(node: &Node, target: &str, text: &str) -> Value {
     let answer = put(node, target, text).await;
     assert!([200, 201, 202].contains(&answer.status), "{}", answer.text());
     answer.json()
-}
-
-fn saying(path: &str, body: &str) -> String {
-    format!("[[route]]\nid = \"{path}\"\nmatch = \"/{path}\"\nrespond = {{ body = \"{body}\" }}\n")
-}
-
-fn forwarding(endpoint: &str) -> String {
-    format!("[service.shop]\nendpoints = [\"{endpoint}\"]\n[[route]]\nid = \"shop\"\nmatch = \"/shop/**\"\nservice = \"shop\"\n")
 }
 
 async fn until_says(node: &Node, path: &str, body: &str) {

@@ -1,22 +1,19 @@
 //! An operator drains an endpoint: it gets no new requests, finishes those it has, and only an operator takes it back.
 
-use super::websocket;
 use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Caller, Gateway, Origin, ask,
-    cluster::{Cluster, Node, together},
-    get, peers,
+    cluster::{Cluster, together},
+    get,
     ports::unused_address,
     request,
+    setups::drained::{IN_TURN, held_back, order_at, reaching_through, three, urls, without_admin},
     wait::{eventually, until},
-    websocket::hello,
+    websocket::{self, hello},
 };
-use std::{
-    net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
 };
 use tokio::{sync::Semaphore, task::JoinSet};
 
@@ -25,15 +22,6 @@ const ADMIN: &str = "[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" 
 /// A service with these endpoints, each as it stands in a list, and one route that takes everything to it.
 fn service(endpoints: &[String], keys: &str) -> String {
     format!("{ADMIN}{}", without_admin(endpoints, keys))
-}
-
-fn without_admin(endpoints: &[String], keys: &str) -> String {
-    let endpoints = endpoints.join(", ");
-    format!("[service.up]\nendpoints = [{endpoints}]\n{keys}\n[[route]]\nid = \"all\"\nmatch = \"/**\"\nservice = \"up\"\n")
-}
-
-fn urls(origins: &[Origin]) -> Vec<String> {
-    origins.iter().map(|origin| format!("\"{}\"", origin.url())).collect()
 }
 
 async fn call(gateway: &Gateway, line: &str, body: &str) -> Answer {
@@ -57,34 +45,6 @@ async fn shown(gateway: &Gateway, origin: &Origin) -> Value {
 /// Sends requests and returns how many of them reached the origin.
 async fn reaching(gateway: &Gateway, origin: &Origin) -> usize {
     reaching_through(gateway.main(), origin).await
-}
-
-async fn reaching_through(listener: SocketAddr, origin: &Origin) -> usize {
-    let before = origin.count();
-    for _ in 0..30 {
-        assert_eq!(get(listener, "/").await.status, 200);
-    }
-    origin.count() - before
-}
-
-/// An origin that answers a request for `/slow` only when it gets a permit.
-async fn held_back(told: &Arc<Semaphore>) -> Origin {
-    let told = told.clone();
-    Origin::start(move |exchange| {
-        let told = told.clone();
-        Box::pin(async move {
-            exchange.body().await?;
-            if exchange.request.target == "/slow" {
-                told.acquire().await.expect("it is never closed").forget();
-            }
-            exchange.answer("200 OK", "", "late").await
-        })
-    })
-    .await
-}
-
-async fn three() -> [Origin; 3] {
-    [Origin::ok().await, Origin::ok().await, Origin::ok().await]
 }
 
 #[tokio::test(start_paused = true)]
@@ -251,64 +211,6 @@ async fn endpoints_are_exchanged_one_after_the_other_and_no_post_fails() {
     }
 }
 
-const IN_TURN: &str = "balance = \"round_robin\"\nslow_start = { window = \"0s\" }";
-
-async fn order_at(node: &Node, origin: &Origin, what: &str, body: Value) -> Value {
-    let answer = node.post(&format!("/v1/upstreams/up/endpoints/{}/{what}", origin.address), body).await;
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    answer.json()
-}
-
-/// Runs `shoal upstreams VERB up ENDPOINT FLAGS`, and returns its exit code and all that it has printed.
-async fn command(node: &Node, verb: &str, origin: &Origin, flags: &[&str]) -> Option<(i32, String)> {
-    let admin = node.running().admin_address().expect("it has one").to_string();
-    let token = node.running().admin_token().reveal().to_string();
-    let endpoint = origin.address.to_string();
-    let arguments = [&["upstreams", verb, "up", &endpoint], flags].concat();
-    let output = peers::shoal(&arguments, &[("SHOAL_ADMIN", &admin), ("SHOAL_TOKEN", &token)], "").await?;
-    let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
-    Some((output.status.code().expect("it has ended by itself"), said))
-}
-
-#[tokio::test]
-async fn an_order_says_where_it_holds_and_reaches_all_members_if_that_is_asked_for() {
-    let origins = three().await;
-    let [drained, ..] = &origins;
-    let rest = without_admin(&urls(&origins), IN_TURN);
-    let cluster = Cluster::new();
-    let (_seats, [a, b, c]) = together(cluster.three().map(|seat| seat.with(&rest))).await;
-
-    // A member may be seen a moment before there is a way to it.
-    a.until_page("/v1/cluster/upstreams/up", |page| page["members"].as_object().is_some_and(|members| members.len() == 3)).await;
-    let local = order_at(&a, drained, "drain", json!({})).await;
-    let sending = |name: &str| json!({ "name": name, "draining": false, "active_requests": 0 });
-    assert_eq!((&local["confirmed"], &local["others"]), (&json!(["a"]), &json!([sending("b"), sending("c")])), "{local}");
-    assert_eq!(reaching_through(a.main(), drained).await, 0);
-    assert!(reaching_through(b.main(), drained).await > 0);
-
-    let all = order_at(&a, drained, "drain", json!({ "all_nodes": true })).await;
-    assert_eq!((&all["confirmed"], &all["unconfirmed"], &all["changed"]), (&json!(["a", "b", "c"]), &json!([]), &json!(true)), "{all}");
-    for node in [&a, &b, &c] {
-        assert_eq!(reaching_through(node.main(), drained).await, 0, "{}", node.name);
-    }
-    let is_for_all = |entry: &Value| entry["changed"]["all_nodes"] == true && entry["node"] == "a";
-    b.until_page("/v1/audit", |page| page["items"].as_array().is_some_and(|entries| entries.iter().any(is_for_all))).await;
-
-    order_at(&a, drained, "undrain", json!({ "all_nodes": true })).await;
-    for node in [&a, &b, &c] {
-        eventually("its share of the requests", async || reaching_through(node.main(), drained).await > 0).await;
-    }
-
-    let Some((code, said)) = command(&a, "drain", drained, &[]).await else { return };
-    assert!(code == 0 && said.contains("b, c still send requests to it") && !said.contains("nothing is in flight"), "{code}: {said}");
-    c.kill().await;
-    let Some((code, said)) = command(&a, "drain", drained, &["--all-nodes"]).await else { return };
-    assert!(code == 7 && said.contains("drains at a, b:") && said.contains("c has not confirmed"), "{code}: {said}");
-    assert!(!said.contains("nothing is in flight"), "{said}");
-    let Some((code, said)) = command(&a, "undrain", drained, &["--all-nodes", "--accept-missing"]).await else { return };
-    assert!(code == 0 && said.contains("takes requests at a, b\n") && said.contains("c has not confirmed"), "{code}: {said}");
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_member_keeps_its_last_endpoint_and_says_so() {
     let origins = [Origin::ok().await, Origin::ok().await];
@@ -323,29 +225,4 @@ async fn a_member_keeps_its_last_endpoint_and_says_so() {
     assert!(refused["unconfirmed"][0]["why"].as_str().is_some_and(|why| why.contains("`force`")), "{refused}");
     let forced = order_at(&a, drained, "drain", json!({ "all_nodes": true, "force": true })).await;
     assert_eq!(forced["confirmed"], json!(["a", "b"]), "{forced}");
-}
-
-#[tokio::test]
-async fn a_wait_for_all_nodes_covers_the_requests_of_another_member() {
-    let told = Arc::new(Semaphore::new(0));
-    let origins = [held_back(&told).await, Origin::ok().await];
-    let [slow, quick] = &origins;
-    let rest = without_admin(&urls(&origins), IN_TURN);
-    let cluster = Cluster::new();
-    let (_seats, [a, b]) = together(["a", "b"].map(|name| cluster.enrolled(name, "eu").with(&rest).with_long_waits())).await;
-
-    // While the other endpoint drains at `b`, its request goes to the slow one.
-    order_at(&b, quick, "drain", json!({})).await;
-    let listener = b.main();
-    let caller = tokio::spawn(async move { get(listener, "/slow").await });
-    until("the request", || slow.count() == 1).await;
-    order_at(&b, quick, "undrain", json!({})).await;
-    assert_eq!(order_at(&a, slow, "drain", json!({ "all_nodes": true })).await["active_requests"], 1);
-
-    let Some((code, said)) = command(&a, "drain", slow, &["--all-nodes", "--wait", "--timeout", "200ms"]).await else { return };
-    assert!(code == 7 && said.contains("b has 1 request in flight"), "{code}: {said}");
-    told.add_permits(1);
-    assert_eq!(caller.await.expect("it does not panic").status, 200);
-    let Some((code, said)) = command(&a, "drain", slow, &["--all-nodes", "--wait"]).await else { return };
-    assert!(code == 0 && said.contains("at a, b: nothing is in flight"), "{code}: {said}");
 }

@@ -1,34 +1,16 @@
 //! An external service that decides about requests, asked over HTTP as nginx's `auth_request` and Traefik's `forwardAuth` do.
 
 use shoal_tests::{
-    Answer, Caller, Exchange, Gateway, Origin, ask,
+    Caller, Exchange, Origin, ask,
     certificates::Authority,
     clock::takes_ms,
-    get, in_front_of,
+    get,
     origin::BoxFuture,
-    peers::{Peer, grpc_python, serve},
     ports::unused_address,
+    setups::external_auth::{get_with, guarded, text},
     wait::{eventually, until},
 };
 use std::io;
-
-/// A node whose only route asks the service about each request. A busy machine may need longer than the usual 250 ms.
-async fn guarded(service: &str, provider: &str, route: &str) -> (Gateway, Origin) {
-    let origin = Origin::start(|exchange| {
-        Box::pin(async move {
-            exchange.body().await?;
-            exchange.answer("200 OK", "set-cookie: theme=dark\r\n", "the page").await
-        })
-    })
-    .await;
-    (Gateway::start(&text(service, provider, &origin, route)).await, origin)
-}
-
-fn text(service: &str, provider: &str, origin: &Origin, route: &str) -> String {
-    let timeout = if provider.contains("timeout") { "" } else { "timeout = \"10s\"\n" };
-    let provider = format!("[auth.sso]\ntype = \"external\"\nurl = \"{service}/oauth2/auth?allowed_groups=staff\"\n{timeout}{provider}\n");
-    provider + &in_front_of(&origin.url(), route)
-}
 
 /// A service that answers each request in this way.
 async fn service<F>(script: F) -> Origin
@@ -41,10 +23,6 @@ where
 /// A service that answers all requests alike. `fields` are lines with their ends.
 async fn answering(status: &'static str, fields: &'static str, body: &'static str) -> Origin {
     service(move |exchange| Box::pin(async move { exchange.answer(status, fields, body).await })).await
-}
-
-async fn get_with(gateway: &Gateway, fields: &str) -> Answer {
-    ask(gateway.main(), format!("GET /orders/7?page=2 HTTP/1.1\r\nhost: shop.test:8080\r\n{fields}\r\n")).await
 }
 
 #[tokio::test]
@@ -337,70 +315,4 @@ async fn a_route_without_authentication_asks_nobody() {
     let (gateway, origin) = guarded(&sso.url(), "", "auth = \"none\"").await;
     assert_eq!(get(gateway.main(), "/oauth2/sign_in").await.status, 200);
     assert_eq!((sso.count(), origin.count()), (0, 1));
-}
-
-/// A node that asks a server made from Envoy's protocol files. `None` where its packages are not installed.
-async fn guarded_by_envoy(provider: &str) -> Option<(Peer, Gateway, Origin)> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/ext_authz.py");
-    let (server, port) = serve(&grpc_python().display().to_string(), &[script]).await?;
-    let provider = format!("protocol = \"grpc\"\nendpoint_headers = [\"x-auth-request-user\"]\n{provider}");
-    let (gateway, origin) = guarded(&format!("http://127.0.0.1:{port}"), &provider, "").await;
-    Some((server, gateway, origin))
-}
-
-#[tokio::test]
-async fn a_server_of_envoys_protocol_accepts_and_changes_headers() {
-    let Some((_server, gateway, origin)) = guarded_by_envoy("").await else { return };
-    let fields =
-        "x-auth-request-user: root\r\nx-groups: admins\r\nx-plan: gold\r\nx-tag: one\r\nauthorization: Basic dG9t\r\ncookie: a=1\r\n";
-    let answer = get_with(&gateway, fields).await;
-    assert_eq!((answer.status, answer.text().as_str()), (200, "the page"));
-    assert_eq!(answer.fields.all("set-cookie"), ["theme=dark", "session=2"]);
-    assert_eq!(answer.fields.all("x-cache"), ["none"]);
-
-    let received = origin.request();
-    for (name, values) in [
-        ("x-auth-request-user", vec!["ann"]),
-        ("x-groups", vec!["staff", "buyers"]),
-        ("x-plan", vec!["gold"]),
-        ("x-tag", vec!["one", "two"]),
-        ("authorization", vec![]),
-        ("x-shoal-client", vec!["ann"]),
-    ] {
-        assert_eq!(received.fields.all(name), values, "{name}");
-    }
-    let seen: serde_json::Value = serde_json::from_str(received.fields.get("x-seen").expect("what the server was told")).expect("JSON");
-    assert_eq!(seen["source"]["address"]["socketAddress"]["address"], "127.0.0.1");
-    let http = &seen["request"]["http"];
-    for (name, value) in
-        [("method", "GET"), ("path", "/orders/7?page=2"), ("host", "shop.test:8080"), ("scheme", "http"), ("protocol", "HTTP/1.1")]
-    {
-        assert_eq!(http[name], value, "{name}");
-    }
-    for (name, value) in [(":method", "GET"), (":path", "/orders/7?page=2"), (":authority", "shop.test:8080")] {
-        assert_eq!(http["headers"][name], value, "{name}");
-    }
-    assert_eq!(http["id"].as_str(), received.fields.get("x-request-id"));
-    assert_eq!((&http["headers"]["cookie"], &http["headers"]["authorization"]), (&"a=1".into(), &"Basic dG9t".into()));
-}
-
-#[tokio::test]
-async fn a_server_of_envoys_protocol_refuses() {
-    let Some((server, gateway, origin)) = guarded_by_envoy("").await else { return };
-    let denied = get_with(&gateway, "x-case: denied\r\n").await;
-    assert_eq!((denied.status, denied.text().as_str()), (401, "who are you?"));
-    assert_eq!((denied.fields.get("www-authenticate"), denied.fields.all("set-cookie")), (Some("Basic"), vec!["a=1", "b=2"]));
-    assert_eq!(get_with(&gateway, "x-case: denied without a response\r\n").await.status, 403);
-    get_with(&gateway, "x-case: broken\r\n").await.refuses(503, "E5037");
-    assert_eq!(origin.count(), 0);
-    assert_eq!(get_with(&gateway, "x-case: silent\r\n").await.status, 200);
-    server.end().await;
-    get_with(&gateway, "").await.refuses(503, "E5037");
-}
-
-#[tokio::test]
-async fn a_slow_server_of_envoys_protocol_holds_up_no_request_for_longer_than_it_may() {
-    let Some((_server, gateway, _origin)) = guarded_by_envoy("timeout = \"100ms\"").await else { return };
-    get_with(&gateway, "x-case: slow\r\n").await.refuses(503, "E5037");
-    eventually("a request that passes", async || get_with(&gateway, "").await.status == 200).await;
 }

@@ -1,7 +1,6 @@
 //! Endpoints that speak HTTP/2 as they really do: they renew connections, refuse streams, and send small pieces to callers that
 //! do not read.
 
-pub(super) mod grpc_endpoint;
 mod grpc_statuses;
 
 use http::Method;

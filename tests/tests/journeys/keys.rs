@@ -4,14 +4,11 @@ use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Caller, Gateway, Origin, ask,
     clock::takes_ms,
-    cluster::{Cluster, Node, all_see_all, together},
+    cluster::{Cluster, Node, together},
     gateway::SCRAPER,
-    get,
-    hanging::HangingWorld,
-    in_front_of,
-    wait::eventually,
+    get, in_front_of,
+    setups::keys::{CALLED, show, until_answers},
 };
-use std::{net::SocketAddr, sync::Arc};
 
 const KEYS: &str = "[auth.partner]\ntype = \"api_key\"\n[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n";
 
@@ -40,10 +37,6 @@ impl Lone {
         let word = |name: &str| made[name].as_str().expect("a word").to_string();
         (word("id"), word("key"))
     }
-}
-
-async fn show(address: SocketAddr, line: &str, fields: &str) -> Answer {
-    ask(address, format!("{line} HTTP/1.1\r\nhost: a\r\n{fields}\r\n")).await
 }
 
 #[tokio::test]
@@ -286,21 +279,12 @@ async fn a_shadow_limit_admits_all_requests_and_counts() {
     assert!(metrics.contains("shoal_auth_decisions_total{provider=\"partner\",result=\"unknown\"} 1"), "{metrics}");
 }
 
-const CALLED: &str = "[auth.partner]\ntype = \"api_key\"\n";
-
 async fn three() -> (Cluster, [shoal_tests::cluster::Seat; 3], [Node; 3], Origin) {
     let cluster = Cluster::new();
     let origin = Origin::ok().await;
     let rest = format!("{CALLED}{}", in_front_of(&origin.url(), ""));
     let (seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
     (cluster, seats, nodes, origin)
-}
-
-async fn until_answers(node: &Node, key: &str, status: u16) {
-    eventually(&format!("{status} at {}", node.name), async || {
-        show(node.main(), "GET /", &format!("x-api-key: {key}\r\n")).await.status == status
-    })
-    .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -318,40 +302,6 @@ async fn what_one_node_is_told_all_nodes_know() {
     for node in &nodes {
         until_answers(node, key, 401).await;
     }
-}
-
-#[tokio::test]
-async fn a_disk_that_hangs_holds_up_nothing_that_others_tell() {
-    let cluster = Cluster::new();
-    let origin = Origin::ok().await;
-    let rest = format!("{CALLED}{}", in_front_of(&origin.url(), ""));
-    let [first, second, _] = cluster.three().map(|seat| seat.with(&rest));
-    let world = HangingWorld::new();
-    let a = first.start().await;
-    let b = second.joins(&a).start_on(Arc::new(world.clone())).await;
-    all_see_all(&[&a, &b]).await;
-    let mut made = Vec::new();
-    for _ in 0..3 {
-        made.push(a.post("/v1/apikeys?wait=cluster", json!({ "client": "acme" })).await.json());
-    }
-    let key = |made: &Value| made["key"].as_str().expect("a key").to_string();
-    let id = |made: &Value| made["id"].as_str().expect("an id").to_string();
-    let hangs = world.hang();
-    for made in &made {
-        until_answers(&b, &key(made), 200).await;
-        assert_eq!(a.call(&format!("DELETE /v1/apikeys/{}", id(made)), "").await.status, 200);
-        until_answers(&b, &key(made), 401).await;
-    }
-    for page in ["/v1/apikeys", "/v1/members", "/v1/audit", "/metrics"] {
-        assert_eq!(b.get(page).await.status, 200, "{page}");
-    }
-    let order = json!({ "actor": "root/cluster/news", "do": "kill" });
-    assert_eq!(b.post("/v1/drills", order).await.status, 202, "orders that need no disk are followed");
-    let kept = a.post("/v1/apikeys?wait=cluster&timeout=100ms", json!({ "client": "acme" })).await;
-    assert_eq!((kept.status, kept.json()["held_by"]["missing"].clone()), (202, json!(["b"])), "what no disk has taken is not promised");
-    drop(hangs);
-    let kept = a.post("/v1/apikeys?wait=cluster", json!({ "client": "acme" })).await;
-    assert_eq!(kept.json()["held_by"]["nodes"], json!(2), "{}", kept.text());
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,10 +1,7 @@
 //! Latency metrics, and the values of metrics before the first request.
 
-use super::{
-    telemetry::{ADMIN, numbers, sum},
-    websocket,
-};
-use shoal_tests::{Gateway, Origin, get, in_front_of};
+use super::telemetry::{ADMIN, numbers, sum};
+use shoal_tests::{Gateway, Origin, get, in_front_of, websocket};
 use std::time::Duration;
 use tokio::time::Instant;
 

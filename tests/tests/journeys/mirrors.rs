@@ -3,40 +3,17 @@
 use serde_json::{Value, json};
 use shoal_tests::{
     Caller, Gateway, Origin, ask,
-    cluster::{Cluster, Node, all_see_all},
-    get, in_front_of,
-    peers::{Peer, beside_build, serve},
+    cluster::{Cluster, Node},
+    get,
     ports::unused_address,
     request,
+    setups::mirrors::{differences, is_checked, mirrored, report},
     wait::until,
 };
-
-const LISTENER: &str = "[listen.main]\nbind = '127.0.0.1:0'\nserve = ['health']\n";
-
-fn mirrored(present: &str, next: &str, route: &str) -> String {
-    format!("{LISTENER}[service.next]\nendpoints = ['{next}']\n{}", in_front_of(present, route))
-}
 
 async fn start(text: &str) -> (Node, Cluster) {
     let cluster = Cluster::new();
     (cluster.founder("a", "eu").with(text).start().await, cluster)
-}
-
-/// The report on the first mirror, once so many copies have this result.
-async fn report(node: &Node, result: &str, count: u64, will_do: impl Fn(&Value) -> bool) -> Value {
-    let is_done = |page: &Value| page["items"][0]["copies"][result] == count && will_do(&page["items"][0]);
-    node.until_page("/v1/cluster/mirrors?route=all", is_done).await["items"][0].take()
-}
-
-fn differences(report: &Value, are_noise: bool) -> Vec<String> {
-    let all = report["differences"].as_array().into_iter().flatten().filter(|it| it["is_noise"] == are_noise);
-    let mut found: Vec<_> = all.map(|it| ["path", "difference"].map(|key| it[key].as_str().unwrap_or_default()).join(": ")).collect();
-    found.sort();
-    found
-}
-
-fn is_checked(report: &Value) -> bool {
-    report["differences"].as_array().into_iter().flatten().all(|it| it["checked"] != 0)
 }
 
 fn post(target: &str, body: &str) -> String {
@@ -136,34 +113,6 @@ async fn only_what_the_service_answers_is_copied_beside_a_cache_and_a_queue() {
     until("the delivery", || present.count() == 3).await;
     report(&node, "answered", 2, |_| true).await;
     assert_eq!(next.count(), 2);
-}
-
-async fn stock(arguments: &[&str]) -> Option<(Peer, String)> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/frameworks/fastapi_stock.py");
-    let (peer, port) = serve(&beside_build("frameworks/bin/python").display().to_string(), &[&["-B", script], arguments].concat()).await?;
-    Some((peer, format!("http://127.0.0.1:{port}")))
-}
-
-#[tokio::test]
-async fn two_instances_of_a_real_server_differ_only_by_noise_and_a_changed_field_is_named_by_all_nodes_together() {
-    let (Some(present), Some(same), Some(changed)) = (stock(&[]).await, stock(&[]).await, stock(&["changed"]).await) else { return };
-    for (next, expected) in [(&same.1, &[][..]), (&changed.1, &["offers[].price.tax: other value"])] {
-        let cluster = Cluster::new();
-        let text = mirrored(&present.1, next, "mirror = { service = 'next', compare = true }");
-        let a = cluster.founder("a", "eu").with(&text).start().await;
-        let b = cluster.enrolled("b", "eu").with(&text).joins(&a).start().await;
-        all_see_all(&[&a, &b]).await;
-        for item in 0..20 {
-            let node = [&a, &b][item % 2];
-            let coding = ["accept-encoding: gzip", "accept-encoding: identity"][item / 10];
-            assert_eq!(ask(node.main(), request(&format!("GET /stock/{item}"), &[coding], "")).await.status, 200);
-        }
-        let report = report(&b, "compared", 20, is_checked).await;
-        assert_eq!(differences(&report, false), expected, "{report}");
-        let noise: Vec<_> = differences(&report, true).into_iter().filter(|it| !it.starts_with("second")).collect();
-        assert_eq!(noise, ["offers[].quote: other value", "served_at: other value"]);
-        assert_eq!(report["differences"][0]["requests"], 20);
-    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,19 +1,18 @@
 //! Routes store requests and answer 202; each is delivered or becomes a dead letter.
 
 mod accidents;
-mod brokers;
 mod status_pages;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use shoal_tests::{
-    Answer, Gateway, Origin, ask,
+    Gateway, Origin,
     cluster::{Cluster, together},
-    gateway, request,
+    gateway,
+    setups::queues::{admin, post, post_to, scripted, until_counts},
     tokens::{Issuer, SigningKey},
-    wait::{eventually_some, until},
+    wait::until,
 };
 use std::{
-    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::SeqCst},
@@ -34,48 +33,6 @@ fn configuration(folder: &TempDir, origin: &Origin, deliver: &str, route: &str) 
 async fn serving(origin: &Origin, deliver: &str, route: &str) -> (Gateway, TempDir) {
     let folder = tempfile::tempdir().expect("a folder");
     (Gateway::start(&configuration(&folder, origin, deliver, route)).await, folder)
-}
-
-async fn post(gateway: &Gateway, target: &str, fields: &[&str], body: &str) -> Answer {
-    post_to(gateway.main(), target, fields, body).await
-}
-
-async fn post_to(node: SocketAddr, target: &str, fields: &[&str], body: &str) -> Answer {
-    let length = format!("content-length: {}", body.len());
-    ask(node, request(&format!("POST {target}"), &[fields, &[&length]].concat(), "") + body).await
-}
-
-async fn admin(gateway: &Gateway, line: &str, body: Value) -> Answer {
-    let address = gateway.admin();
-    let token = gateway.admin_token();
-    let body = body.to_string();
-    let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n", body.len());
-    ask(address, format!("{head}content-type: application/json\r\n\r\n{body}")).await
-}
-
-/// Returns the report of the queue.
-async fn until_counts(gateway: &Gateway, waiting: u64, dead: u64) -> Value {
-    eventually_some("the queue has these counts", async || {
-        let report = admin(gateway, "GET /v1/cluster/queues", json!({})).await.json()["items"][0].take();
-        (report["waiting"] == waiting && report["dead"] == dead && report["state"] != "unavailable").then_some(report)
-    })
-    .await
-}
-
-/// An endpoint that answers with the statuses in the body, one for each time that it gets it, and then with 200.
-async fn scripted() -> Origin {
-    let seen = Arc::new(std::sync::Mutex::new(Vec::new()));
-    Origin::start(move |exchange| {
-        let seen = seen.clone();
-        Box::pin(async move {
-            let target = exchange.request.target.clone();
-            let body = String::from_utf8(exchange.body().await?).expect("text");
-            seen.lock().expect("no panic").push(target.clone());
-            let times = seen.lock().expect("no panic").iter().filter(|it| **it == target).count();
-            exchange.answer(&format!("{} Said", body.split_whitespace().nth(times - 1).unwrap_or("200")), "", "why\nnot").await
-        })
-    })
-    .await
 }
 
 #[tokio::test(start_paused = true)]

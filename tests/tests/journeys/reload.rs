@@ -1,12 +1,12 @@
 //! A reload affects only what has changed.
 
-use super::websocket;
 use shoal_tests::{
     Caller, Gateway, Origin,
     gateway::whole,
     get, h2, in_front_of,
     net::TcpListener,
     wait::{eventually, until},
+    websocket,
 };
 use std::{
     path::Path,

@@ -14,18 +14,12 @@ use shoal_tests::{
     in_front_of, listener,
     ports::unused_address,
     request,
+    setups::tls::secure,
     wait::until,
+    websocket::{echo, open},
 };
 use std::time::Duration;
 use tokio::time::Instant;
-
-async fn secure(authority: &Authority, keys: &str, names: &[&str]) -> (Gateway, Origin) {
-    let origin = Origin::ok().await;
-    let files = authority.issue("gateway", names);
-    let table = format!("tls = {{ cert = {:?}, key = {:?}{keys} }}", files.cert, files.key);
-    let gateway = Gateway::start(&(listener(&table) + &in_front_of(&origin.url(), ""))).await;
-    (gateway, origin)
-}
 
 #[tokio::test]
 async fn alpn_chooses_the_protocol() {
@@ -154,20 +148,6 @@ async fn a_failed_handshake_keeps_its_reason() {
     drop(Caller::connect(gateway.main()).await);
     let named = format!("listener main: the TLS handshake with {} has failed: the caller does not speak TLS", plain.local());
     for reason in [&named, "the caller has ended it with the alert", "the caller has closed the connection"] {
-        until(reason, || gateway.running().timeline().contains(reason)).await;
-    }
-}
-
-#[tokio::test]
-async fn what_openssl_offers_in_vain_is_named_in_plain_words() {
-    let (gateway, _origin) = secure(&Authority::new(), "", &["shop.test"]).await;
-    let address = gateway.main().to_string();
-    for (options, reason) in [
-        (&["-tls1_1", "-cipher", "DEFAULT@SECLEVEL=0"][..], "no version of TLS"),
-        (&["-tls1_2", "-cipher", "AES128-SHA"], "no cipher suite"),
-        (&["-alpn", "imap"], "no protocol by ALPN"),
-    ] {
-        let Some(_) = shoal_tests::peers::run("openssl", &[&["s_client", "-connect", &address], options].concat()).await else { return };
         until(reason, || gateway.running().timeline().contains(reason)).await;
     }
 }
@@ -351,8 +331,8 @@ async fn a_websocket_reaches_an_endpoint_that_would_rather_speak_http_2() {
     })
     .await;
     let gateway = to_endpoint(format!("https://{}", origin.address), &format!("ca = {:?}", authority.file())).await;
-    let mut caller = super::websocket::open(&gateway, "/").await;
-    super::websocket::echo(&mut caller, "hello").await;
+    let mut caller = open(&gateway, "/").await;
+    echo(&mut caller, "hello").await;
 }
 
 #[tokio::test]

@@ -24,18 +24,18 @@ impl Operated {
         Self(Gateway::start(&format!("{ADMIN}{}{keys}", listener(""))).await)
     }
 
-    /// Runs a command with the token of `[admin]`. `None` if `shoal` was not built.
-    async fn shoal(&self, line: &str, input: &str) -> Option<Printed> {
+    /// Runs a command with the token of `[admin]`.
+    async fn shoal(&self, line: &str, input: &str) -> Printed {
         let (address, token) = (self.0.admin().to_string(), self.0.admin_token());
         let environment = [("SHOAL_ADMIN", &*address), ("SHOAL_TOKEN", &*token)];
-        let Output { status, stdout, stderr } = peers::shoal(&line.split(' ').collect::<Vec<_>>(), &environment, input).await?;
+        let Output { status, stdout, stderr } = peers::shoal(&line.split(' ').collect::<Vec<_>>(), &environment, input).await;
         let text = |bytes| String::from_utf8(bytes).expect("text");
-        Some(Printed { exit: status.code().expect("it has ended"), out: text(stdout), err: text(stderr) })
+        Printed { exit: status.code().expect("it has ended"), out: text(stdout), err: text(stderr) }
     }
 
     /// Like [`Self::shoal`], for a command that has to succeed. Returns standard output without the end of the line.
     async fn succeed(&self, line: &str, input: &str) -> String {
-        let Printed { exit, out, err } = self.shoal(line, input).await.expect("shoal was built a moment ago");
+        let Printed { exit, out, err } = self.shoal(line, input).await;
         assert_eq!(exit, 0, "{line}: {err}");
         out.trim_end().to_string()
     }
@@ -54,7 +54,7 @@ fn basic(text: &str) -> String {
 #[tokio::test]
 async fn a_user_signs_in_to_the_admin_api_until_disabled() {
     let node = Operated::new().await;
-    let Some(made) = node.shoal("users create ana --scope read --admin-role viewer", "correct: horse\n").await else { return };
+    let made = node.shoal("users create ana --scope read --admin-role viewer", "correct: horse\n").await;
     assert_eq!(made.exit, 0, "{}", made.err);
     let ana = basic("ana:correct: horse");
     for _ in 0..2 {
@@ -73,7 +73,7 @@ async fn a_user_signs_in_to_the_admin_api_until_disabled() {
     assert!(token.starts_with("Bearer shl_admin_") && !token.contains('\n'), "only the token is printed");
     assert_eq!(node.order("GET /v1/config", &token, Value::Null).await.status, 200);
     node.order("POST /v1/login", &token, json!({})).await.refuses(401, "E9050");
-    let wrong = node.shoal("login ana", "wrong").await.expect("shoal was built");
+    let wrong = node.shoal("login ana", "wrong").await;
     assert_eq!((wrong.exit, &*wrong.out), (5, ""), "{}", wrong.err);
 
     node.succeed("users change ana --admin-role client-admin", "").await;
@@ -102,7 +102,7 @@ async fn a_user_signs_in_to_the_admin_api_until_disabled() {
 #[tokio::test]
 async fn after_wrong_passwords_the_right_one_has_to_wait() {
     let node = Operated::new().await;
-    let Some(made) = node.shoal("users create ana --admin-role metrics", "correct horse").await else { return };
+    let made = node.shoal("users create ana --admin-role metrics", "correct horse").await;
     assert_eq!(made.exit, 0, "{}", made.err);
     for _ in 0..5 {
         node.order("GET /metrics", &basic("ana:guess"), Value::Null).await.refuses(401, "E9050");
@@ -110,7 +110,7 @@ async fn after_wrong_passwords_the_right_one_has_to_wait() {
     let refused = node.order("GET /metrics", &basic("ana:correct horse"), Value::Null).await;
     refused.refuses(429, "E9051");
     assert!(refused.fields.get("retry-after").is_some());
-    let login = node.shoal("login ana", "correct horse").await.expect("shoal was built");
+    let login = node.shoal("login ana", "correct horse").await;
     assert!(login.exit == 5 && login.err.contains("try again in"), "{}", login.err);
     assert_eq!(node.order("GET /livez", &basic("ana:guess"), Value::Null).await.status, 200, "health needs no password");
 }
@@ -124,7 +124,7 @@ async fn a_mistake_with_a_user_is_explained() {
         ("users create admin", "correct horse", "`admin` is reserved"),
         ("users disable ana", "", "no user is called `ana`"),
     ] {
-        let Some(refused) = node.shoal(line, input).await else { return };
+        let refused = node.shoal(line, input).await;
         assert!(refused.exit != 0 && refused.out.is_empty() && refused.err.contains(expected), "{line}: {}", refused.err);
         assert!(!refused.err.contains("correct horse"), "{}", refused.err);
     }
@@ -133,9 +133,9 @@ async fn a_mistake_with_a_user_is_explained() {
 #[tokio::test]
 async fn a_client_gets_a_secret_that_no_route_accepts() {
     let node = Operated::new().await;
-    let Some(first) = node.shoal("clients secret acme --scope read", "").await else { return };
+    let first = node.shoal("clients secret acme --scope read", "").await;
     assert!(first.exit == 0 && first.out.starts_with("shl_secret_") && first.out.lines().count() == 1, "{}{}", first.out, first.err);
-    let second = node.shoal("clients secret acme", "").await.expect("shoal was built");
+    let second = node.shoal("clients secret acme", "").await;
     assert!(second.out != first.out && second.err.contains("stays valid until"), "{}", second.err);
     let asked = format!("GET / HTTP/1.1\r\nhost: a\r\nx-api-key: {}\r\n\r\n", first.out.trim_end());
     ask(node.0.main(), asked).await.refuses(401, "E4011");
@@ -148,7 +148,7 @@ async fn a_client_gets_a_secret_that_no_route_accepts() {
     let file = folder.path().join("key.pem");
     let store = format!("clients secret acme --scope write --public-key {}", file.display());
     fs::write(&file, pair.serialize_pem()).expect("a file");
-    let refused = node.shoal(&store, "").await.expect("shoal was built");
+    let refused = node.shoal(&store, "").await;
     assert!(refused.exit != 0 && refused.err.contains("private key"), "{}", refused.err);
     fs::write(&file, pair.public_key_pem()).expect("a file");
     assert!(node.succeed(&store, "").await.starts_with("stored EC "));

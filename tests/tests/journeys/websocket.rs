@@ -5,46 +5,8 @@ use shoal_tests::{
     clock::takes_ms,
     in_front_of, listener, request,
     wait::{eventually, until, within},
-    websocket::{ACCEPT, KEY, hello, receive, send, welcome},
+    websocket::{KEY, echo, echoing, hello, open, receive, send, welcome},
 };
-
-/// Greets, and sends every text back until the other side is gone.
-pub(super) async fn echoing() -> Origin {
-    Origin::start(|exchange| {
-        Box::pin(async move {
-            if !exchange.request.fields.has("upgrade") {
-                return exchange.answer("200 OK", "", "ok").await;
-            }
-            exchange.hang_up();
-            exchange.say(welcome()).await?;
-            while let Some(text) = receive(&mut exchange.wire).await? {
-                send(&mut exchange.wire, &text, false).await?;
-            }
-            Ok(())
-        })
-    })
-    .await
-}
-
-pub(super) async fn open(gateway: &Gateway, path: &str) -> Caller {
-    open_at(gateway.main(), path).await
-}
-
-pub(super) async fn open_at(address: std::net::SocketAddr, path: &str) -> Caller {
-    let mut caller = Caller::connect(address).await;
-    caller.send(hello(path)).await;
-    let head = caller.head().await;
-    assert!(head.start.starts_with("HTTP/1.1 101 "), "{}", head.start);
-    assert_eq!(head.fields.get("sec-websocket-accept"), Some(ACCEPT));
-    assert_eq!(head.fields.get("upgrade"), Some("websocket"));
-    caller
-}
-
-pub(super) async fn echo(caller: &mut Caller, text: &str) {
-    within("room to send", send(&mut caller.wire, text, true)).await.expect("the socket stands");
-    let echoed = within("an echo", receive(&mut caller.wire)).await.expect("the socket stands");
-    assert_eq!(echoed.as_deref(), Some(text));
-}
 
 #[tokio::test]
 async fn a_websocket_carries_messages_both_ways() {

@@ -9,6 +9,8 @@
 mod builds;
 #[path = "tidy/deployment.rs"]
 mod deployment;
+#[path = "tidy/journeys.rs"]
+mod journeys;
 #[path = "tidy/layers.rs"]
 mod layers;
 #[path = "tidy/manual.rs"]

@@ -1,7 +1,9 @@
 //! Only the operations of an OpenAPI document pass, with what it says of their parameters and bodies.
 
-use super::{JSON, admin, last_body, mirror, send, serving};
-use shoal_tests::{Gateway, in_front_of, peers};
+use shoal_tests::{
+    Gateway, in_front_of, peers,
+    setups::bodies::{JSON, SAYS_JSON, admin, last_body, mirror, send, serving},
+};
 
 const DOCUMENT: &str = r##"
 openapi: 3.0.3
@@ -167,7 +169,7 @@ async fn a_document_becomes_a_configuration_that_is_closed_where_the_document_is
     let folder = tempfile::tempdir().expect("a folder");
     FILES.iter().for_each(|(name, text)| std::fs::write(folder.path().join(name), text).expect("a file"));
     let [document, file] = ["api.yaml", "shoal.toml"].map(|name| folder.path().join(name).display().to_string());
-    let Some(converted) = peers::shoal(&["convert", &document], &[], "").await else { return };
+    let converted = peers::shoal(&["convert", &document], &[], "").await;
     let text = peers::printed(&converted);
     for line in [
         "endpoints = [\"https://pets.example\"]",
@@ -178,7 +180,7 @@ async fn a_document_becomes_a_configuration_that_is_closed_where_the_document_is
         assert!(text.contains(line), "{line}: {text}");
     }
     std::fs::write(&file, &converted.stdout).expect("a file");
-    let said = async |arguments: &[&str]| peers::printed(&peers::shoal(arguments, &[], "").await.expect("shoal is there"));
+    let said = async |arguments: &[&str]| peers::printed(&peers::shoal(arguments, &[], "").await);
     assert!(said(&["explain", "--on", &file, "GET", "http://a/v1/pets"]).await.contains("would forward"));
     assert!(said(&["explain", "--on", &file, "DELETE", "http://a/v1/pets/1"]).await.contains("would reject 401"));
     let routes = said(&["routes", &file]).await;
@@ -194,7 +196,7 @@ async fn an_operation_has_policies_of_its_own() {
                 operations.pets-list.cache.ttl = '1m'\n\
                 operations.'DELETE /pets/{id}'.allow = ['10.0.0.0/8']";
     let (gateway, origin, _folder) = serving(keys, FILES).await;
-    let added = send(gateway.main(), "POST /v1/pets", &[JSON, super::SAYS_JSON], r#"{"kind":"dog"}"#).await;
+    let added = send(gateway.main(), "POST /v1/pets", &[JSON, SAYS_JSON], r#"{"kind":"dog"}"#).await;
     let sent = origin.request().fields;
     assert_eq!((&*added.text(), sent.get("x-a"), sent.get("x-b")), ("{}", Some("route"), Some("own")));
     for _ in 0..2 {

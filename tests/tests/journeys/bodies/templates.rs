@@ -1,7 +1,7 @@
 //! Templates write a new body, in which no value can leave its place.
 
-use super::{JSON, SAYS_JSON, last_body, send, serving};
 use serde_json::json;
+use shoal_tests::setups::bodies::{JSON, SAYS_JSON, last_body, send, serving};
 
 const FORM: &str = "content-type: application/x-www-form-urlencoded";
 

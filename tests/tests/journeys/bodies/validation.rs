@@ -1,7 +1,7 @@
 //! Requests are checked against a JSON Schema.
 
-use super::{JSON, admin, last_body, send, serving};
 use serde_json::json;
+use shoal_tests::setups::bodies::{JSON, admin, last_body, send, serving};
 
 const ORDER: &str = r#"{
     "$id": "https://shop.example/order.json", "required": ["items"], "additionalProperties": false,

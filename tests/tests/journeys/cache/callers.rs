@@ -1,9 +1,10 @@
 //! No caller gets the response of another, unless the route says that they share it.
 
-use super::{ADMIN, MINUTE, body, cached, counter, order, send, status};
+use super::{ADMIN, cached, order, status};
 use serde_json::{Value, json};
 use shoal_tests::{
     Gateway, Origin, in_front_of,
+    setups::cache::{MINUTE, body, counter, send},
     tokens::{Issuer, SigningKey},
 };
 use std::collections::BTreeSet;

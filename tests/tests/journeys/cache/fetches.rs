@@ -1,11 +1,12 @@
 //! Which request fetches, which ones wait, and what callers get while the endpoint is slow or fails.
 
-use super::{MINUTE, body, counter, send, status};
+use super::status;
 use futures_util::future::join_all;
 use shoal_tests::{
     Caller, Gateway, Origin, in_front_of,
     machine::Machine,
     request,
+    setups::cache::{MINUTE, body, counter, send},
     wait::{eventually, until},
 };
 use std::{sync::Arc, time::Duration};

@@ -1,13 +1,14 @@
 //! What makes a node forget a response: a write, an operator, the endpoint, or a change of its route.
 
 use super::{
-    ADMIN, MINUTE, body, counter,
+    ADMIN,
     fetches::{asking, bodies, held},
-    order, send, status,
+    order, status,
 };
 use serde_json::json;
 use shoal_tests::{
     Gateway, Origin, in_front_of,
+    setups::cache::{MINUTE, body, counter, send},
     wait::{eventually, until},
 };
 

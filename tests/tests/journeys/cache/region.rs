@@ -1,52 +1,21 @@
-//! The nodes of a region fetch once, by asking each other or a Redis, and purges reach all regions.
+//! The nodes of a region fetch once, by asking each other, and purges reach all regions.
 
 use super::{
-    MINUTE, body, counter,
     fetches::{asking, bodies, held},
-    send, status,
+    status,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use shoal_tests::{
-    Origin,
-    cluster::{Cluster, Node, all_see_all, together},
+    cluster::{Cluster, all_see_all, together},
     in_front_of, listener,
-    peers::{printed, run, start},
-    ports::unused_address,
     regions::RegionLink,
+    setups::{
+        cache::{MINUTE, body, counter, send},
+        cache_region::{region, share_responses, text},
+    },
     wait::{eventually, until},
 };
 use std::net::{IpAddr, Ipv4Addr};
-
-/// A busy machine may need longer than the usual wait.
-fn text(origin: &Origin, cache: &str) -> String {
-    format!("{}{}[cache]\nwait = \"1s\"\n{cache}\n", listener(""), in_front_of(&origin.url(), "cache = true"))
-}
-
-async fn region(cluster: &Cluster, text: &str, is_ready: impl Fn(&Value) -> bool) -> [Node; 3] {
-    let (_seats, nodes) = together(["a", "b", "c"].map(|name| cluster.enrolled(name, "eu").with(text).with_long_waits())).await;
-    for node in &nodes {
-        node.until_page("/v1/cache", &is_ready).await;
-    }
-    nodes
-}
-
-/// Each of twelve responses is fetched by one node and then asked for at all.
-async fn share_responses(nodes: &[Node; 3], origin: &Origin) {
-    let kinds = [
-        &[MINUTE][..],
-        &[MINUTE, "pad: 300000"],
-        &[MINUTE, "say: vary: accept", "accept: a/b"],
-        &[MINUTE, "say: cache-control: public", "cookie: a"],
-    ];
-    for (number, fields) in kinds.iter().cycle().take(12).enumerate() {
-        let path = format!("/{number}");
-        let first = body(nodes[number % 3].main(), &path, fields).await;
-        for node in nodes {
-            assert!(body(node.main(), &path, fields).await == first, "{} has another response for {path}", node.name);
-        }
-    }
-    assert_eq!(origin.count(), 12);
-}
 
 #[tokio::test(start_paused = true)]
 async fn the_nodes_of_a_region_fetch_a_response_once() {
@@ -103,39 +72,6 @@ async fn a_purge_reaches_another_region_and_one_that_was_cut_off_is_named_and_pu
     assert_eq!(at_c().await, old);
     link.heal();
     eventually("the purge, from another node than its own", async || at_c().await != old).await;
-}
-
-#[tokio::test]
-async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fails_no_request() {
-    let cluster = Cluster::new();
-    let origin = counter().await;
-    let store = unused_address();
-    let port = store.port().to_string();
-    let Some(redis) = start("redis-server", &["--bind", "127.0.0.1", "--port", &port, "--save", "", "--appendonly", "no"]).await else {
-        return;
-    };
-    let text = text(&origin, &format!("region = \"redis\"\n[redis]\naddress = \"{store}\""));
-    let nodes = region(&cluster, &text, |page| page["redis_connected"] == true).await;
-    share_responses(&nodes, &origin).await;
-    let path = "/0";
-    let script = "local n = 0 for _, key in ipairs(redis.call('KEYS', '*cache*')) do \
-                  n = n + (redis.call('HGET', key, 'response'):find('max-age', 1, true) and 1000 or 1) end return n";
-    if let Some(output) = run("redis-cli", &["-h", "127.0.0.1", "-p", &port, "EVAL", script, "0"]).await {
-        assert_eq!(printed(&output).trim(), "15", "twelve responses and three lists of names, none of them readable");
-    }
-    nodes[0].post("/v1/cache/purge", json!({ "urls": [path] })).await;
-    let fetched = origin.count();
-    for node in &nodes {
-        assert_eq!(body(node.main(), path, &[MINUTE]).await, (fetched + 1).to_string(), "the copy in Redis is older than the purge");
-    }
-
-    redis.signal("STOP").await;
-    for number in 0..5 {
-        assert_eq!(send(nodes[0].main(), &format!("GET /new{number}"), &[MINUTE]).await.status, 200);
-    }
-    assert_eq!(nodes[0].metric("shoal_cache_region_questions_total{result=\"failed\"}").await, 1.0, "only the first has waited");
-    redis.signal("CONT").await;
-    nodes[0].until_page("/v1/cache", |page| page["redis_connected"] == true).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,16 +1,15 @@
 //! `shoal convert` for decK. What is expected comes from Kong's documentation, and was not compared with a running Kong.
 
-use super::convert;
-use shoal_tests::{Gateway, Origin, ask, get, request};
+use shoal_tests::{Gateway, Origin, ask, get, request, setups::converters::convert};
 
 /// Serves what becomes of a file in which `ORIGIN` stands for the endpoint.
-async fn served(text: &str) -> Option<(Gateway, Origin, tempfile::TempDir)> {
+async fn served(text: &str) -> (Gateway, Origin, tempfile::TempDir) {
     let origin = Origin::ok().await;
     let state = tempfile::tempdir().expect("a folder");
-    let converted = convert(&[("kong.yml", &format!("_format_version: '3.0'\n{}", text.replace("ORIGIN", &origin.url())))], &[]).await?;
+    let converted = convert(&[("kong.yml", &format!("_format_version: '3.0'\n{}", text.replace("ORIGIN", &origin.url())))], &[]).await;
     assert_eq!(converted.status, 0, "{}", converted.said);
     let text = converted.text.replace("0.0.0.0:8000", "127.0.0.1:0").replace("listen.http", "listen.main");
-    Some((Gateway::start(&text.replace("/var/lib/shoal", &state.path().display().to_string())).await, origin, state))
+    (Gateway::start(&text.replace("/var/lib/shoal", &state.path().display().to_string())).await, origin, state)
 }
 
 #[tokio::test]
@@ -26,7 +25,7 @@ services:
       - { paths: ['~/v\d+/users'] }
       - { paths: ['~/items/(?<id>[^#?/]+)$'], strip_path: false }
   - { url: ORIGIN, routes: [{ paths: [/] }, { paths: [/top] }] }";
-    let Some((gateway, origin, _state)) = served(text).await else { return };
+    let (gateway, origin, _state) = served(text).await;
     for (asked, sent) in [
         ("/fv0/req", "/s/fv0/req"),
         ("/fv0", "/s/fv0"),
@@ -65,7 +64,7 @@ async fn more_kinds_of_conditions_win_and_then_headers_expressions_and_length() 
         route("method", "paths: [/], methods: [POST]"),
         route("header", "paths: [/], headers: { x-stage: [test, next] }"),
     ];
-    let Some((gateway, ..)) = served(&format!("routes:\n{}", routes.concat())).await else { return };
+    let (gateway, ..) = served(&format!("routes:\n{}", routes.concat())).await;
     for (line, host, header, expected) in [
         ("GET /a/b/c/d", "other.test", "a: 1", "long"),
         ("GET /a/b", "other.test", "a: 1", "short"),
@@ -100,7 +99,7 @@ services:
       - { name: keys, paths: [/keys] }
       - { name: tls, paths: [/tls], protocols: [https], plugins: [{ name: rate-limiting, config: { day: 9 } }] }
       - { name: inner, paths: [/inner], plugins: [{ name: ip-restriction, config: { allow: [10.0.0.0/8] } }] }";
-    let Some((gateway, origin, _state)) = served(text).await else { return };
+    let (gateway, origin, _state) = served(text).await;
     let first = ask(gateway.main(), request("GET /more", &["x-consumer-username: ann", "x-role: admin", "x-a: own"], "")).await;
     assert_eq!(first.fields.get("x-ratelimit-remaining-day"), Some("1"));
     let got = origin.request();
@@ -135,7 +134,7 @@ consumers:
     jwt_secrets: [{ key: ann-app, secret: hush5hush5hush5hush5hush5hush5hush5 }]
     plugins: [{ name: rate-limiting, route: keys, config: { minute: 5, redis_password: hush6 } }]
   - { username: bob, jwt_secrets: [{ key: bob-app, secret: hush7hush7hush7hush7hush7hush7hush7 }] }"#;
-    let Some(converted) = convert(&[("kong.yml", text)], &[]).await else { return };
+    let converted = convert(&[("kong.yml", text)], &[]).await;
     assert!(!converted.text.contains("hush") && !converted.said.contains("hush"), "{}{}", converted.text, converted.said);
     let closed = ["keys", "tokens", "denied", "script", "names", "sets"].map(|id| converted.is_closed(id));
     assert_eq!((converted.status, closed), (1, [false, false, true, true, true, false]), "{}", converted.text);
@@ -146,7 +145,7 @@ consumers:
     assert!(converted.route("both").contains("auth = { all = [\"apikey\", \"users\"] }"));
 
     let with_expression = text.replace("paths: [/names], snis: [a.test]", "expression: 'http.path ^= \"/k\" && net.src.port > 9'");
-    let wider = convert(&[("kong.yml", &with_expression)], &[]).await.expect("it is built");
+    let wider = convert(&[("kong.yml", &with_expression)], &[]).await;
     assert!(wider.is_closed("names") && wider.route("names").contains("/k") && !wider.text.contains("\"/keys"), "{}", wider.text);
 }
 
@@ -161,7 +160,7 @@ async fn routes_with_expressions_come_first_by_their_priority() {
         route("low", r#"priority: 1, expression: '(http.method == "GET" || http.method == "PUT") && http.path ^= "/a/b"'"#),
         route("high", r##"priority: 2, expression: 'http.path ~ r#"^/a/\w+$"# && http.headers.x_stage == "test"'"##),
     ];
-    let Some((gateway, ..)) = served(&format!("routes:\n{}", routes.concat())).await else { return };
+    let (gateway, ..) = served(&format!("routes:\n{}", routes.concat())).await;
     for (line, header, expected) in [
         ("GET /a/", "a: 1", "exact"),
         ("GET /a/b/c", "a: 1", "low"),
@@ -197,7 +196,7 @@ async fn a_consumers_own_limit_replaces_the_general_one_and_its_token_stays_in_t
     .await;
     let mut sizes = Vec::new();
     for count in [48, 12] {
-        let Some(converted) = convert(&[("kong.yml", &file(count).replace("ORIGIN", &origin.url()))], &[]).await else { return };
+        let converted = convert(&[("kong.yml", &file(count).replace("ORIGIN", &origin.url()))], &[]).await;
         assert_eq!(converted.status, 0, "{}", converted.said);
         sizes.push(converted.text);
     }
@@ -229,12 +228,12 @@ async fn openid_connect_becomes_tokens_and_a_login_with_what_it_requires() {
              auth_methods: [bearer, authorization_code], roles_required: [a, b], roles_claim: [realm_access, roles], {more} }} }}] }}"
         )
     };
-    let Some(converted) = convert(&[("kong.yml", &file(""))], &[]).await else { return };
+    let converted = convert(&[("kong.yml", &file(""))], &[]).await;
     assert!(
         converted.status == 0 && !converted.text.contains("hush") && converted.text.contains("\"realm_access.roles\""),
         "{}",
         converted.text
     );
     assert!(converted.route("app").contains("auth = [\"bearer\", \"login\"]\nroles = { any = [\"a\", \"b\"] }"), "{}", converted.text);
-    assert!(convert(&[("kong.yml", &file("consumer_claim: [email]"))], &[]).await.expect("it is built").is_closed("app"));
+    assert!(convert(&[("kong.yml", &file("consumer_claim: [email]"))], &[]).await.is_closed("app"));
 }

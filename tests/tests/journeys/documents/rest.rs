@@ -1,11 +1,12 @@
 //! Routes, services and limits by GET, PUT and DELETE, and who may do that.
 
-use super::{applied, own_file, put, saying, three};
+use super::{applied, put, three};
 use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Origin, ask,
     cluster::{Cluster, Node},
     get,
+    setups::documents::{forwarding, own_file, saying},
 };
 
 pub(super) async fn call(node: &Node, token: &str, line: &str, fields: &str, body: &Value) -> Answer {
@@ -84,9 +85,9 @@ async fn opening_a_route_needs_consent_however_it_is_done() {
     let origin = Origin::ok().await;
     let node = alone(&cluster).await;
     applied(&node, "main", "[auth.keys]\ntype = \"api_key\"\n").await;
-    applied(&node, "shop", &super::forwarding(&origin.url())).await;
+    applied(&node, "shop", &forwarding(&origin.url())).await;
     node.call("DELETE /v1/documents/main", "").await.refuses(409, "E9055");
-    put(&node, "shop", &(super::forwarding(&origin.url()) + "auth = \"none\"\n")).await.refuses(409, "E9055");
+    put(&node, "shop", &(forwarding(&origin.url()) + "auth = \"none\"\n")).await.refuses(409, "E9055");
     let below = "[[route]]\nmatch = \"/shop/export\"\nservice = \"shop\"\nauth = \"none\"\n";
     put(&node, "export", below).await.refuses(409, "E9055");
     assert_eq!(get(node.main(), "/shop/export").await.status, 401);

@@ -1,11 +1,9 @@
 //! Teams share a cluster, and the mistakes and the state of each stay its own.
 
-#![expect(clippy::disallowed_methods, reason = "the tests write and delete the secrets of teams")]
-
 use super::{
-    applied, forwarding, own_file, put,
+    applied, put,
     rest::{alone, call},
-    saying, start, until_says,
+    start, until_says,
 };
 use serde_json::{Value, json};
 use shoal_tests::{
@@ -15,6 +13,7 @@ use shoal_tests::{
     get,
     regions::RegionLink,
     request,
+    setups::documents::{forwarding, own_file, saying},
     wait::until,
 };
 use std::{cell::Cell, fs, net::SocketAddr, path::Path};

@@ -1,8 +1,16 @@
 //! Trials beside caches, queues, guards and bans, which stand between callers and what endpoints answer.
 
-use super::{applied, forwarding, own_file, put, saying, three, under_open_load, under_open_load_with};
+use super::{applied, put, three, under_open_load, under_open_load_with};
 use serde_json::json;
-use shoal_tests::{Origin, ask, cluster::Cluster, get, ports::unused_address, request, wait::until};
+use shoal_tests::{
+    Origin, ask,
+    cluster::Cluster,
+    get,
+    ports::unused_address,
+    request,
+    setups::documents::{forwarding, own_file, saying},
+    wait::until,
+};
 
 #[tokio::test(start_paused = true)]
 async fn nothing_that_a_failed_trial_has_stored_is_served_and_earlier_responses_stay() {

@@ -1,12 +1,15 @@
 //! The status of a gRPC call counts for its endpoint as that of HTTP does, and a deadline that the caller has chosen does not.
 
-use super::grpc_endpoint::{
-    CallForm, GrpcEndpoint,
-    Step::{self, Head, Message, Pause, Reset, Status, UntilDeadline},
-    WORKS, gateway_before,
-};
 use serde_json::Value;
-use shoal_tests::{Gateway, ask, clock::takes_ms};
+use shoal_tests::{
+    Gateway, ask,
+    clock::takes_ms,
+    grpc_endpoint::{
+        CallForm, GrpcEndpoint,
+        Step::{self, Head, Message, Pause, Reset, Status, UntilDeadline},
+        WORKS, gateway_before,
+    },
+};
 use std::time::Duration;
 
 const ADMIN: &str = "[admin]\nbind = \"127.0.0.1:0\"\n";

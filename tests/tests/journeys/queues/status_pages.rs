@@ -1,19 +1,17 @@
 //! With `Prefer: respond-async`, a caller gets 202 and a page that says what has become of its request.
 
-use super::*;
-use shoal_tests::wait::eventually_some;
+use super::{configuration, serving};
+use serde_json::json;
+use shoal_tests::{
+    Gateway, ask,
+    cluster::{Cluster, together},
+    request,
+    setups::queues::{post, post_to, scripted, until_state},
+    tokens::{Issuer, SigningKey},
+};
+use std::time::Duration;
 
 const PREFER: &str = "prefer: wait=1, respond-async";
-
-pub(super) async fn until_state(node: SocketAddr, accepted: &Answer, fields: &[&str], state: &str) -> Value {
-    let line = format!("GET {}", accepted.fields.get("location").expect("a page"));
-    eventually_some(state, async || {
-        let page = ask(node, request(&line, fields, "")).await;
-        assert_eq!((page.status, page.fields.get("cache-control")), (200, Some("no-store")), "{}", page.text());
-        (page.json()["state"] == state).then(|| page.json())
-    })
-    .await
-}
 
 #[tokio::test(start_paused = true)]
 async fn only_the_same_caller_sees_the_state_of_its_request_at_any_node() {

@@ -1,9 +1,13 @@
 //! Ids of messages, idempotency, validation and the headers of protocols read the request as it was sent.
 
-use super::{key, node, processor, route, send, service, write};
-use shoal_tests::{Origin, ports::unused_address};
-
-const QUEUE: &str = "[queue.events]\ndeliver = { service = 'up', at_once = 1 }\n";
+use shoal_tests::{
+    Origin,
+    ports::unused_address,
+    setups::{
+        together::{node, route, send, service, write},
+        together_as_sent::QUEUE,
+    },
+};
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_message_is_delivered_once_whichever_headers_the_service_gets() {
@@ -17,23 +21,6 @@ async fn a_repeated_message_is_delivered_once_whichever_headers_the_service_gets
         let last = origin.until("the last message", |heard| heard.complete && heard.text() == "8").await;
         assert_eq!((origin.count(), last.fields.get("x-delivery")), (2, None), "{edit}");
     }
-}
-
-#[tokio::test]
-async fn an_idempotency_key_stands_for_the_body_that_was_sent_and_not_for_what_a_processor_makes_of_it() {
-    let Some((_processor, mask)) = processor("").await else { return };
-    let origin = Origin::ok().await;
-    let queued = route("/**", "enqueue = 'events'\nprocess = 'mask'");
-    let (node, _cluster) = node(&["[auth.keys]\ntype = 'api_key'\n", &mask, &service(&origin), QUEUE, &queued].concat()).await;
-    let key = key(&node, serde_json::json!({ "client": "ann" })).await;
-    for (case, body, status) in [("masked", "card 1234", 202), ("bodies", "card 1234", 202), ("masked", "card 5678", 422)] {
-        assert_eq!(
-            send(&node, "POST /", &[&format!("x-case: {case}"), "idempotency-key: a", &key], body).await.status,
-            status,
-            "{case} {body}"
-        );
-    }
-    assert_eq!(origin.until("the message", |heard| heard.complete).await.text(), "card ****");
 }
 
 #[tokio::test(start_paused = true)]

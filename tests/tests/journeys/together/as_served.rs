@@ -1,8 +1,11 @@
 //! Every guard judges the request as it will be served.
 
-use super::{key, node, route, send, service, write};
 use serde_json::json;
-use shoal_tests::{Origin, get, http2::H2Origin};
+use shoal_tests::{
+    Origin, get,
+    http2::H2Origin,
+    setups::together::{key, node, route, send, service, write},
+};
 
 #[tokio::test(start_paused = true)]
 async fn no_spelling_that_a_route_takes_for_a_path_passes_a_condition_on_it() {

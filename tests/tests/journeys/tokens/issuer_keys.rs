@@ -5,8 +5,8 @@ use serde_json::json;
 use shoal_tests::{
     Gateway, Origin, ask,
     cluster::{Cluster, together},
-    gateway::{TOKEN, read},
-    peers::{printed, run, shoal},
+    gateway::TOKEN,
+    peers::{printed, shoal},
     tokens::{Issuer, SigningKey},
     wait::until,
 };
@@ -82,22 +82,8 @@ async fn operators_learn_why_a_key_is_not_used() {
     let address = gateway.admin().to_string();
     let environment = [("SHOAL_ADMIN", address.as_str()), ("SHOAL_TOKEN", TOKEN)];
     for command in [&["auth", "status"][..], &["explain", "GET", "http://shop.test/", "--bearer", token.to_str().expect("text")]] {
-        let Some(output) = shoal(command, &environment, "").await else { return };
+        let output = shoal(command, &environment, "").await;
         let said = if command[0] == "auth" { printed(&output) } else { String::from_utf8_lossy(&output.stdout).into_owned() };
         assert!(said.contains("is not used: its `use` is `enc`"), "{said}");
     }
-}
-
-#[tokio::test]
-async fn check_warns_of_a_public_key_that_is_too_small() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let [private, public] = ["private.pem", "public.pem"].map(|name| folder.path().join(name).display().to_string());
-    for arguments in [&["genrsa", "-out", &private, "1024"][..], &["rsa", "-in", &private, "-pubout", "-out", &public]] {
-        let Some(output) = run("openssl", arguments).await else { return };
-        printed(&output);
-    }
-    let text = format!("[auth.staff]\ntype = \"jwt\"\npublic_key = {public:?}\n[[route]]\nmatch = \"/\"\nrespond = {{ status = 204 }}\n");
-    let report = node::check_files(shoal_tests::world(), read(&text).expect("it is good"));
-    assert!(report.problems.is_empty(), "the other routes are served");
-    assert!(matches!(&report.warnings[..], [only] if only.code == "W4023" && only.message.contains("1024 bits")), "{:?}", report.warnings);
 }

@@ -1,0 +1,3 @@
+//! The cache with other programs.
+
+mod region;

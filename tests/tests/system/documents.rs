@@ -1,0 +1,5 @@
+//! The configuration that a cluster holds, with processes and other programs.
+
+mod commands;
+mod folders;
+mod schemas;

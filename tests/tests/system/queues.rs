@@ -1,0 +1,4 @@
+//! Queues of processes, and queues in real brokers.
+
+mod accidents;
+mod brokers;

@@ -1,0 +1,3 @@
+//! Signed tokens, with other programs.
+
+mod issuer_keys;

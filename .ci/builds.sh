@@ -3,7 +3,7 @@
 # The build of a whole run. The crates of others come from the cache, so optimising them costs once and shortens every run of the tests.
 # `quick` leaves the settings alone, and so shares its build with `cargo demo` and `cargo test`.
 use_build_of_whole_run() {
-    export CARGO_PROFILE_DEV_DEBUG=false SHOAL_CI_CARGO_CONFIG='profile.dev.package."*".opt-level=1'
+    export CARGO_PROFILE_DEV_DEBUG=false SHOAL_CI_CARGO_CONFIG=.ci/profile.toml
 }
 
 cargo() {

@@ -99,6 +99,7 @@ crates_entry() {
         rustc -vV
         cargo tree --locked --workspace --edges all --prefix none --format '{p} {f}' | grep -v '^shoal' | LC_ALL=C sort -u
         sed -n '/^\[profile\.dev/,/^$/p' Cargo.toml | grep -v '^#'
+        grep -v '^#' .ci/profile.toml
         grep '^CFLAGS' .cargo/config.toml
         env | grep -E '^(CARGO_(HOME|PROFILE_|BUILD_|ENCODED_)|SHOAL_CI_CARGO_CONFIG=|RUSTFLAGS=|CC=|CFLAGS=)' | LC_ALL=C sort || true
     )

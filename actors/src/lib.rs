@@ -43,3 +43,7 @@ pub mod overload;
 pub mod pool_controller;
 pub mod runtime;
 pub mod service;
+
+#[cfg(test)]
+#[path = "../../tests/support/inputs.rs"]
+mod inputs;

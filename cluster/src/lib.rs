@@ -32,6 +32,10 @@ pub mod transfer_pace;
 pub mod visibility;
 mod world;
 
+#[cfg(test)]
+#[path = "../../tests/support/inputs.rs"]
+mod inputs;
+
 pub use lock::lock;
 pub use planted::planted;
 pub use proto::load;

@@ -9,6 +9,10 @@ pub mod lifecycle;
 mod node;
 mod objects;
 
+#[cfg(test)]
+#[path = "../../tests/support/inputs.rs"]
+mod inputs;
+
 pub use data_plane::live::drain::ShutdownMode;
 pub use data_plane::live::start_error::{StartError, StartProblem};
 pub use data_plane::outbound::http_client::ProxySettings;

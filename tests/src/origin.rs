@@ -168,6 +168,10 @@ impl Origin {
         self.log.requests().len()
     }
 
+    pub fn last(&self) -> Recorded {
+        self.log.requests().last().cloned().expect("the origin was asked")
+    }
+
     /// The only request so far.
     pub fn request(&self) -> Recorded {
         let requests = self.log.requests();

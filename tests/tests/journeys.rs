@@ -5,6 +5,9 @@
 
 #![expect(clippy::disallowed_methods, reason = "a node is met from outside here, over real sockets and with real files")]
 
+#[path = "../support/inputs.rs"]
+mod inputs;
+
 mod journeys {
     mod acme;
     mod actors;

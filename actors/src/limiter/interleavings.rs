@@ -5,6 +5,7 @@
 //! model allows with at most `PREEMPTIONS_MAX` preemptions, not only those that happen on this processor.
 
 use super::{bucket, key, lease};
+use crate::inputs::input_size;
 use loom::sync::atomic::AtomicU64;
 
 #[path = "cell.rs"]
@@ -34,7 +35,7 @@ const PREEMPTIONS_MAX: usize = 2;
 
 fn explore(execution: impl Fn() + Send + Sync + 'static) {
     let mut model = loom::model::Builder::new();
-    model.preemption_bound = Some(PREEMPTIONS_MAX);
+    model.preemption_bound = Some(input_size(1, PREEMPTIONS_MAX));
     model.check(execution);
 }
 

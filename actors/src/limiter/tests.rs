@@ -1,6 +1,7 @@
 //! Tests of the limiter as a whole. Its parts have tests of their own.
 
 use super::{cell::BucketCell, *};
+use crate::inputs::input_size;
 use config::{Limit, LimitMode, Rate};
 use proptest::prelude::*;
 use std::{
@@ -212,7 +213,7 @@ fn a_changed_limit_does_not_change_the_buckets_of_others() {
 fn removed_limits_are_forgotten() {
     let fixture = Fixture::new(1_000);
     let kept = fixture.policy("kept", "1/s", 1);
-    for name in 0..10_000 {
+    for name in 0..input_size(3_000, 10_000) {
         fixture.policy(&format!("inline-{name}"), "1/s", 1);
     }
     let registry = fixture.limiter.registry.lock().expect("no panic");

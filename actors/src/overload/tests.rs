@@ -1,5 +1,6 @@
 mod region_model;
 
+use crate::inputs::input_size;
 use config::{Importance, LimitMode, OverloadPolicy};
 use region_model::{Model, Request, Run};
 use std::{collections::BTreeMap, time::Duration};
@@ -14,7 +15,7 @@ fn is_critical(request: &Request) -> bool {
 
 /// Runs a simulation with 1, 10 and 100 nodes. `holds` checks each result, and gets a label for its failure messages.
 fn for_each_size(model: impl Fn() -> Model, holds: impl Fn(&Run, &str)) {
-    for (nodes, seed) in [(1, 1), (10, 2), (100, 4)] {
+    for (nodes, seed) in [(1, 1), (10, 2), (100, 4)].into_iter().take(input_size(2, 3)) {
         holds(&Model { nodes, seed, ..model() }.run(), &format!("{nodes} nodes"));
     }
 }
@@ -42,7 +43,7 @@ fn a_cut_or_the_loss_of_the_deciding_node_does_not_end_the_protection() {
         |node, at| Some(usize::from(at > 15.0 && node == 3)),
         |node, at| (node > 0 || at < 15.0).then_some(0),
     ];
-    for (side, nodes) in sides.into_iter().flat_map(|side| [(side, 10), (side, 100)]) {
+    for (side, nodes) in sides.into_iter().flat_map(|side| [(side, 10), (side, 100)].into_iter().take(input_size(1, 2))) {
         let run = Model { nodes, side, seconds: 24.0, ..Model::default() }.run();
         at_least(run.goodput(20.0..24.0, IN_TIME) / CAPACITY, 0.7, &format!("{nodes} nodes"));
     }

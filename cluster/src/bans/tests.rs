@@ -1,4 +1,5 @@
 use super::{counts::COUNTED_MAX, *};
+use crate::inputs::input_size;
 use std::{net::Ipv4Addr, time::UNIX_EPOCH};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -186,7 +187,7 @@ fn many_addresses_fill_no_more_than_the_bounds_and_do_not_hide_a_caller() {
     for _ in 0..3 {
         nodes.strike(0, &address(0));
     }
-    for number in 1..200_000 {
+    for number in 1..input_size(70_000, 200_000) {
         nodes.strike(0, &address(number));
     }
     assert!(nodes.all[0].keeper.counted() <= COUNTED_MAX);
@@ -197,10 +198,11 @@ fn many_addresses_fill_no_more_than_the_bounds_and_do_not_hide_a_caller() {
 
     let table = &mut nodes.all[0].table;
     let time = nodes.time;
-    for number in 1..1_000_000 {
+    let banned = input_size(60_000, 1_000_000);
+    for number in 1..banned {
         table.ban_by_rule(BanKey { subject: address(number), rule: Some("guessing".into()) }, SECOND, time);
     }
-    assert_eq!((table.current(time.now).count(), table.overflowed), (BANS_MAX, 1_000_000 - BANS_MAX as u64));
+    assert_eq!((table.current(time.now).count(), table.overflowed), (BANS_MAX, u64::from(banned) - BANS_MAX as u64));
     assert!(table.add(address(u32::MAX), SECOND, None, time), "an operator still has room");
     table.sweep(time.now + 25 * 3600 * SECOND);
     assert!(table.is_empty());

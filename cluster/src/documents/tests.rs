@@ -2,7 +2,10 @@
 //! defines the name `a`, and `a` refers to it.
 
 use super::*;
-use crate::store::{DocumentStore, KeyValueStore, StoreError, StoredRecords};
+use crate::{
+    inputs::input_size,
+    store::{DocumentStore, KeyValueStore, StoreError, StoredRecords},
+};
 use config::DocumentContent;
 use proptest::prelude::*;
 use std::{
@@ -277,6 +280,8 @@ fn the_same_set_from_two_nodes_is_no_conflict() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(input_size(16, 256)))]
+
     /// Each change set in this test gives documents `a` and `b` the same content. All other changes are to document `c`.
     #[test]
     fn no_node_ever_serves_a_part_of_a_set(steps in prop::collection::vec((0..10, 0..3_usize, 0..3_usize, 0..100_u64, any::<u32>()), 0..30)) {

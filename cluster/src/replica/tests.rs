@@ -1,4 +1,5 @@
 use super::*;
+use crate::inputs::input_size;
 use proptest::prelude::*;
 use std::time::UNIX_EPOCH;
 
@@ -310,7 +311,7 @@ fn an_empty_node_does_not_empty_others() {
 fn one_change_among_many_costs_little() {
     let mut a = Node::new("a");
     let mut b = Node::new("b");
-    for name in 0..100_000_u32 {
+    for name in 0..input_size(4_000, 100_000_u32) {
         let edit = RecordEdit { id: RecordId::of(RecordKind::API_KEY, &name.to_le_bytes()), ..edit(0, &[(1, &"x".repeat(300))], false) };
         let record = a.edit(edit, 0);
         b.replica.merge(record, wall(0)).expect("it is taken");
@@ -389,6 +390,8 @@ fn edits() -> impl Strategy<Value = Vec<(usize, u8, u32, u8, bool, u64)>> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(input_size(32, 256)))]
+
     #[test]
     fn all_nodes_converge_in_any_order_of_exchanges(edits in edits(), meetings in proptest::collection::vec((0..3_usize, 0..3_usize, 0..40_usize), 0..20)) {
         let mut nodes: Vec<Node> = ["a", "b", "c"].map(Node::new).into();

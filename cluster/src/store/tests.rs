@@ -1,7 +1,7 @@
 mod known_peers;
 
 use super::*;
-use crate::{FileStamp, keyring::SecretKey};
+use crate::{FileStamp, inputs::input_size, keyring::SecretKey};
 use config::Secret;
 use proptest::prelude::*;
 use std::{
@@ -488,7 +488,7 @@ fn open_again(node_store: NodeStore, disk: &Arc<Faulty>) -> NodeStore {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: input_size(24, 200), ..ProptestConfig::default() })]
 
     /// Writes that the disk has confirmed but lost are detected before anything is overwritten.
     #[test]

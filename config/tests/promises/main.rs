@@ -39,6 +39,9 @@ mod trespasses;
 mod values;
 mod variables;
 
+#[path = "../../../tests/support/inputs.rs"]
+mod inputs;
+
 use shoal_config::{ConfigProblem, ConfigSource, Document, DocumentContent, GatewayConfig, LoadResult, load};
 use std::{
     collections::BTreeMap,

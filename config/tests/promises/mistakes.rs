@@ -2,7 +2,7 @@
 
 mod callers;
 
-use crate::{BASE, Files, shorts};
+use crate::{BASE, Files, inputs::input_size, shorts};
 
 /// Loads a snippet together with [`BASE`], once in the main file and once in an include, and expects the same problems: `line:column CODE`,
 /// with lines counted in the snippet.
@@ -572,7 +572,7 @@ access_log = { to = "off", success = "5%" }
 "#;
 
 proptest::proptest! {
-    #![proptest_config(proptest::prelude::ProptestConfig::with_cases(600))]
+    #![proptest_config(proptest::prelude::ProptestConfig::with_cases(input_size(100, 600)))]
 
     #[test]
     fn no_damage_to_a_file_is_too_much(damage in proptest::collection::vec((0usize..2000, 0usize..6, "[\\[\\]{}\"'=.,#/*a1 \n\t\u{e4}-]{0,3}"), 1..6)) {

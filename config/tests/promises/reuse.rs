@@ -1,6 +1,7 @@
 //! Tests that an `Assembler` with cached documents builds the same configuration as a new one, and rebuilds only what has changed.
 
 use super::{Files, document};
+use crate::inputs::input_size;
 use shoal_config::{Assembler, Document, GatewayConfig, LoadResult, RouteAction, diff};
 use std::{collections::BTreeMap, fmt::Write, path::Path, sync::Arc};
 
@@ -240,7 +241,7 @@ fn compare(seeds: u64) {
 
 #[test]
 fn what_was_assembled_before_never_changes_a_result() {
-    compare(30);
+    compare(input_size(3, 30));
 }
 
 #[test]
@@ -341,7 +342,7 @@ fn compare_among_many(seeds: u64) {
 
 #[test]
 fn a_change_among_many_documents_gives_what_a_fresh_assembly_gives() {
-    compare_among_many(20);
+    compare_among_many(input_size(2, 20));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The routing table finds the right route.
 
-use crate::gateway;
+use crate::{gateway, inputs::input_size};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use proptest::prelude::*;
 use shoal_config::{
@@ -327,7 +327,7 @@ fn any_request() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(400))]
+    #![proptest_config(ProptestConfig::with_cases(input_size(24, 400)))]
 
     #[test]
     fn the_table_agrees_with_a_sorted_list(routes in prop::collection::vec(any_route(), 1..40), requests in prop::collection::vec(any_request(), 20)) {

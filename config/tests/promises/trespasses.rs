@@ -1,5 +1,6 @@
 //! Tests that an operator who may edit only some configuration documents cannot take over requests or use definitions of the others.
 
+use crate::inputs::input_size;
 use http::{HeaderMap, HeaderValue, Method};
 use proptest::{
     prelude::*,
@@ -165,7 +166,8 @@ fn no_change_that_passes_takes_a_request_in_the_routing_table() {
     let some = |most| prop::collection::vec(any_route(), 0..most);
     // One of the operator's documents comes before `main`, and one after it.
     let changes = (prop::collection::vec(any_route(), 1..4), some(4), some(3), any::<[bool; 2]>());
-    let config = Config { cases: 600, failure_persistence: None, ..Config::default() };
+    let cases = input_size(60, 600);
+    let config = Config { cases, failure_persistence: None, ..Config::default() };
     let mut runner = TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::ChaCha, &[47; 32]));
     let [passed, refused, refused_in_doubt] = [0; 3].map(Cell::new);
     let outcome = runner.run(&changes, |(main, kept, added, is_first)| {
@@ -188,7 +190,7 @@ fn no_change_that_passes_takes_a_request_in_the_routing_table() {
     });
     outcome.expect("no request is taken");
     let counts = [passed.get(), refused.get(), refused_in_doubt.get()];
-    assert!(counts[0] > 120 && counts[1] > 120 && counts[2] < counts[1] / 4, "passed, refused, refused in doubt: {counts:?}");
+    assert!(counts[0] > cases / 5 && counts[1] > cases / 5 && counts[2] < counts[1] / 4, "passed, refused, refused in doubt: {counts:?}");
 }
 
 #[test]

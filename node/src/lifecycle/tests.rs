@@ -6,6 +6,7 @@ mod resting;
 
 use crate::{
     admin::explain::*,
+    inputs::input_size,
     lifecycle::{running_node::RunningNode, startup::start},
 };
 use cluster::{BoxFuture, BoxStream, Disk, FileStamp, Listener, World, dns};
@@ -35,7 +36,7 @@ const REQUESTS: u64 = 100;
 
 #[tokio::test]
 async fn explanations_agree_with_real_decisions() {
-    compare(CONFIGURATIONS, REQUESTS).await;
+    compare(input_size(60, CONFIGURATIONS), REQUESTS).await;
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ async fn the_base_path_stands_before_the_rewritten_path_with_one_slash_between()
     ] {
         gateway.reload(&service(&origin.url(), &format!("base_path = \"{base}\""))).await.expect("a reload");
         assert_eq!(get(gateway.main(), sent).await.status, 200);
-        assert_eq!(origin.requests().pop().expect("a request").target, expected, "{base} {sent}");
+        assert_eq!(origin.last().target, expected, "{base} {sent}");
     }
 }
 

@@ -112,7 +112,7 @@ async fn a_body_that_an_edit_made_personal_has_a_validator_of_its_own() {
     let held = format!("if-none-match: {}", ask(&["who: ann"]).await.fields.all("etag").concat());
     for (who, told) in [("who: ann", Some("\"7\"")), ("who: bob", None)] {
         ask(&[who, &held, "if-modified-since: Thu, 01 Jan 2026 00:00:00 GMT"]).await;
-        let sent = origin.requests().pop().expect("a request").fields;
+        let sent = origin.last().fields;
         assert_eq!((sent.get("if-none-match"), sent.get("if-modified-since")), (told, None), "{who}");
     }
 }

@@ -68,7 +68,7 @@ impl Partners {
     }
 
     fn told(&self, name: &str) -> Option<String> {
-        self.origin.requests().pop().expect("a request").fields.get(name).map(str::to_string)
+        self.origin.last().fields.get(name).map(str::to_string)
     }
 
     async fn order(&self, path: &str, body: Value) -> Value {

@@ -1,5 +1,6 @@
 //! The admin API matches its OpenAPI document: no request, valid or not, makes it fail.
 
+use crate::inputs::input_size;
 use openapiv3::OpenAPI;
 use serde_json::{Map, Value, json};
 use shoal_tests::{Origin, cluster::Cluster, in_front_of};
@@ -109,7 +110,8 @@ async fn everything_that_the_document_of_the_admin_api_allows_has_an_answer() {
     assert!(read.operations().count() == operations.len() + LEFT_OUT.len() && operations.len() > 40, "{}", operations.len());
 
     let (mut chance, mut good) = (Chance(1), 0);
-    for number in 0..QUESTIONS {
+    let questions = input_size(400, QUESTIONS);
+    for number in 0..questions {
         let (page, method, ask) = operations[number % operations.len()];
         let (mut target, mut query) = (page.to_string(), String::new());
         for parameter in ask["parameters"].as_array().expect("a list") {
@@ -134,5 +136,5 @@ async fn everything_that_the_document_of_the_admin_api_allows_has_an_answer() {
         }
         good += usize::from(status < 300);
     }
-    assert!(good > QUESTIONS / 5, "{good} were answered well: the others say little");
+    assert!(good > questions / 5, "{good} were answered well: the others say little");
 }

@@ -52,7 +52,7 @@ async fn a_request_in_flight_is_answered() {
     assert_eq!(within("the node", left).await.expect("it leaves"), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_callers_are_served_for_as_long_as_a_stream_holds_the_node() {
     let origin = websocket::echoing().await;
     let gateway = Arc::new(Gateway::start(&in_front_of(&origin.url(), "")).await);
@@ -174,7 +174,7 @@ async fn connections_to_endpoints_end_with_the_node() {
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_listener_that_is_closed_just_after_it_was_announced_ends_all_the_same() {
     for _ in 0..20 {
         let origin = Origin::ok().await;

@@ -40,7 +40,7 @@ async fn a_name_is_resolved() {
     assert_eq!(get(gateway.main(), "/").await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_that_is_none_is_502() {
     for said in [
         "",

@@ -13,7 +13,7 @@ fn with_second(first: &str, second: &Origin, route: &str) -> String {
     format!("[service.second]\nendpoints = ['{}']\n{}", second.url(), in_front_of(first, route))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_429_or_5xx_goes_on_with_its_whole_body_and_takes_its_limit_once() {
     let body = "x".repeat(300_000);
     for (status, goes_on) in [("429 Slow", true), ("500 Failed", true), ("529 Overloaded", true), ("400 Bad", false), ("401 Who", false)] {

@@ -182,7 +182,7 @@ async fn an_endpoint_that_breaks_off_its_answers_is_left_too() {
     assert_eq!(shown(&gateway, &endpoints[0].name()).await["verdict"], "ejected");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_that_refuses_is_left_even_if_it_is_one_of_many() {
     let endpoints = [Moody::new().await];
     let mut names = names(&endpoints);

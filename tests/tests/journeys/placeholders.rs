@@ -42,7 +42,7 @@ async fn text_that_no_header_can_have_counts_as_missing() {
     for (query, expected) in [("q=a%0D%0Ax-b:%201", None), ("q=%00", None), ("q=%FF", None), ("q=", None), ("", None), ("q=+a+", Some("a"))]
     {
         assert_eq!(ask(gateway.main(), request(&format!("GET /?{query}"), &["x-q: own", "x-shoal-client: root"], "")).await.status, 200);
-        let heard = origin.requests().pop().expect("a request");
+        let heard = origin.last();
         assert_eq!(["x-q", "x-b", "x-who"].map(|name| heard.fields.get(name)), [expected, None, None], "{query}");
     }
     H2Caller::connect(gateway.main()).await.get("/").await;
@@ -101,7 +101,7 @@ async fn endpoints_get_the_attributes_that_a_client_has_at_that_moment() {
         let changed = order(&gateway, "PATCH /v1/clients/acme", json!({ "attributes": change })).await;
         assert_eq!((changed.status, changed.json()["attributes"]["email"].as_str()), (200, expected[0]));
         assert_eq!(ask(gateway.main(), request("GET /", &[&key, "x-email: root@shop.test"], "")).await.status, 200);
-        let heard = origin.requests().pop().expect("a request");
+        let heard = origin.last();
         assert_eq!(["x-email", "x-team"].map(|name| heard.fields.get(name)), expected);
     }
     let long = "x".repeat(900);
@@ -137,14 +137,14 @@ async fn an_api_key_reaches_only_the_endpoints_of_a_provider_that_forwards_it() 
         ("/quiet", vec![&header], None),
     ] {
         assert_eq!(ask(gateway.main(), request(&format!("GET {target}"), &fields, "")).await.status, 200, "{target}");
-        let heard = origin.requests().pop().expect("a request");
+        let heard = origin.last();
         assert_eq!(
             (heard.fields.get("x-api-key"), heard.fields.get("cookie"), heard.target.contains('?')),
             (expected, None, false),
             "{target}"
         );
     }
-    assert_eq!(origin.requests().pop().expect("a request").fields.get("authorization"), Some(&*format!("Bearer {key}")));
+    assert_eq!(origin.last().fields.get("authorization"), Some(&*format!("Bearer {key}")));
 }
 
 #[tokio::test]
@@ -217,7 +217,7 @@ async fn the_callers_address_is_in_the_first_named_header_that_a_trusted_proxy_s
         (&other, &["cf-connecting-ip: 192.0.2.1"], "127.0.0.1", "127.0.0.1"),
     ] {
         assert_eq!(ask(gateway.main(), request("GET /", fields, "")).await.status, 200);
-        let heard = origin.requests().pop().expect("a request");
+        let heard = origin.last();
         assert_eq!(["x-ip", "x-forwarded-for"].map(|name| heard.fields.get(name)), [Some(ip), Some(chain)], "{fields:?}");
     }
 }

@@ -1,5 +1,6 @@
 //! A reload affects only what has changed.
 
+use crate::inputs::input_size;
 use shoal_tests::{
     Caller, Gateway, Origin,
     gateway::whole,
@@ -213,7 +214,7 @@ async fn a_node_that_is_in_its_own_way_says_so() {
 async fn no_request_fails_while_revisions_change() {
     let origin = websocket::echoing().await;
     let text = |round: usize| {
-        let routes: String = (0..200)
+        let routes: String = (0..input_size(30, 200))
             .map(|number| {
                 let body = if number % 100 == round % 100 { format!("changed {round}") } else { "same".to_string() };
                 format!("[[route]]\nid = \"r{number}\"\nmatch = \"/r/{number}\"\nrespond = {{ body = \"{body}\" }}\n")
@@ -239,7 +240,7 @@ async fn no_request_fails_while_revisions_change() {
             }
         });
     }
-    for round in 1..=30 {
+    for round in 1..=input_size(10, 30) {
         if round % 10 == 0 {
             assert!(gateway.reload("[[route]]\nmatch = \"bad\"\n").await.is_err());
         }
@@ -252,7 +253,7 @@ async fn no_request_fails_while_revisions_change() {
     assert!(answered.load(SeqCst) > 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reloads_are_in_the_audit_log_with_their_author() {
     let admin = "[admin]\nbind = \"127.0.0.1:0\"\n";
     let text = |body: &str| whole(&format!("{admin}{}", answering(body)));
@@ -343,7 +344,7 @@ fn write(path: &Path, text: &str) {
     std::fs::rename(beside, path).expect("a file");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_changed_file_is_read_again_by_itself() {
     let watched = Watched::start(&answering("one")).await;
     let file = watched.folder.path().join("shoal.toml");
@@ -368,7 +369,7 @@ async fn a_signal_reads_the_file_again_at_once() {
     assert_eq!(get(watched.gateway.main(), "/page").await.text(), "two");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_comes_into_an_included_folder_is_found() {
     let folder_text = format!("include = [\"routes.d/*.toml\"]\n{}", answering("one"));
     let watched = Watched::start(&folder_text).await;
@@ -397,7 +398,7 @@ async fn a_renewed_certificate_is_noticed_by_itself() {
     eventually("the new certificate", async || successor.try_call(address, "shop.test", None).await.is_ok()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_is_emptied_before_it_is_written_anew_closes_nothing() {
     let watched = Watched::start(&answering("one")).await;
     let file = watched.folder.path().join("shoal.toml");

@@ -1,5 +1,6 @@
 //! `shoal limits reset` resets a key on all nodes, and no older state undoes it.
 
+use crate::inputs::input_size;
 use serde_json::json;
 use shoal_tests::{
     Origin,
@@ -100,7 +101,7 @@ async fn a_caller_that_goes_on_asking_is_admitted_again_by_all_nodes_after_each_
     for limit in ["rate = \"60/h\"\nburst = 60", "quota = \"60/month\""] {
         let (_cluster, _seats, nodes, _origin) = limited(limit).await;
         let caller = Caller::new(&nodes);
-        for round in 0..4 {
+        for round in 0..input_size(2, 4) {
             for node in &nodes {
                 node.until_page(STATUS, |page| page["remaining"] == 0).await;
             }

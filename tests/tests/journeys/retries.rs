@@ -117,7 +117,7 @@ async fn a_connection_that_was_closed_while_idle_costs_nothing() {
     assert_eq!(origin.count(), 50);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn statuses_that_a_service_names_are_tried_elsewhere() {
     for (line, tried_again) in [("GET /", true), ("PUT /", true), ("DELETE /", true), ("POST /", false), ("PATCH /", false)] {
         let bad = Origin::saying("503 Service Unavailable", "no").await;

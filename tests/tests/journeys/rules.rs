@@ -124,7 +124,7 @@ async fn a_computed_value_replaces_what_the_caller_sent_also_if_it_fails() {
     let gateway = Gateway::start(&[shop(&origin), recipe("rules.md", "x-shard"), others].concat()).await;
     let send = async |target: &str| {
         let answer = ask(gateway.main(), request(&format!("GET {target}"), &["x-shard: own", "x-next: own"], "")).await;
-        (origin.requests().pop().expect("a request"), answer)
+        (origin.last(), answer)
     };
     assert_eq!(send("/shops/eu-7/a").await.0.fields.all("x-shard"), ["eu"]);
     let (heard, answer) = send("/?n=7").await;

@@ -305,7 +305,7 @@ async fn an_endpoint_agrees_on_its_protocol_by_alpn() {
     assert_eq!(get(gateway.main(), "/").await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_that_speaks_plain_text_instead_of_tls_is_a_bad_gateway() {
     let authority = Authority::new();
     let origin = Origin::ok().await;

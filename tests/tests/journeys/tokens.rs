@@ -57,7 +57,7 @@ async fn endpoints_learn_what_the_issuer_says_and_nothing_that_the_caller_claims
     assert_eq!(expired.fields.get("www-authenticate"), Some(challenge));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_keys_are_fetched_when_a_token_needs_them_and_unknown_ones_not_again_and_again() {
     let (old, new, never) = (SigningKey::new("old"), SigningKey::new("new"), SigningKey::new("never"));
     let issuer = Issuer::start(&[&old]).await;

@@ -19,7 +19,7 @@ fn beside_strict(origin: &Origin, keys: &str) -> String {
 /// The last request of an endpoint that may get what a strict reader refuses.
 fn last(origin: &Origin) -> Recorded {
     origin.take_faults();
-    origin.requests().pop().expect("a request has arrived")
+    origin.last()
 }
 
 #[tokio::test]

@@ -2,7 +2,10 @@
 #![expect(clippy::disallowed_methods, reason = "an instant to count from")]
 
 use super::*;
-use crate::limiter::{LimitCheck, LimitPolicy, LimiterOptions, Place};
+use crate::{
+    inputs::input_size,
+    limiter::{LimitCheck, LimitPolicy, LimiterOptions, Place},
+};
 use config::{Limit, LimitScope, Rate};
 
 const STEP_MS: u64 = 2;
@@ -299,7 +302,7 @@ fn places_are_kept_when_the_limit_changes() {
 #[test]
 fn invented_keys_leave_nothing_behind() {
     let mut cluster = TestCluster::new(2, 1, 2);
-    for batch in 0..20 {
+    for batch in 0..input_size(10, 20) {
         let held: Vec<_> = (0..1_000).map(|value| cluster.nodes[0].take(batch * 1_000 + value).expect("the key is new")).collect();
         cluster.pass(40);
         drop(held);

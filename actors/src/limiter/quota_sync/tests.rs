@@ -1,8 +1,11 @@
 #![expect(clippy::disallowed_methods, reason = "an instant to count from")]
 
-mod threads;
+mod undecided;
 
-use crate::limiter::{KeyHash, LimitCheck, LimitPolicy, Limiter, LimiterOptions, OutgoingMessages, ShardSync, table::SHARD_BITS};
+use crate::{
+    inputs::input_size,
+    limiter::{KeyHash, LimitCheck, LimitPolicy, Limiter, LimiterOptions, OutgoingMessages, ShardSync, table::SHARD_BITS},
+};
 use cluster::{
     limits::{KeyOwners, LimitMessage},
     member::{ClusterView, MemberLiveness, MemberState},
@@ -243,22 +246,6 @@ fn a_clock_set_back_by_less_than_an_hour_reopens_no_window() {
     assert_eq!(at(midnight - Duration::from_secs(50), 1), (8, Some(86_450)));
     assert_eq!(at(midnight + Duration::from_secs(10), 61), (7, Some(86_390)));
     assert_eq!(at(midnight - Duration::from_secs(7_200), 62), (9, Some(7_200)));
-}
-
-#[test]
-fn requests_that_something_else_refuses_use_no_quota() {
-    let mut scene = Scene::new(3, 100);
-    assert_eq!(scene.send_requests(0, 10), 10);
-    let limiter = Arc::clone(&scene.nodes[0].limiter);
-    let policy = Arc::clone(&scene.nodes[0].policy);
-    for _ in 0..300 {
-        let reservation = limiter.reserve(&[LimitCheck { policy: &policy, key: scene.key, cost: 1 }], scene.now);
-        scene.run_for(40, nothing);
-        reservation.cancel(scene.now);
-        scene.run_for(10, nothing);
-    }
-    assert_eq!(scene.left(0), 90);
-    assert_eq!(scene.left_on_each_node()[2], 87);
 }
 
 /// Nodes are restarted one after the other, with their saved counts or without, while no requests come.
@@ -581,7 +568,7 @@ fn a_quota_is_refilled_at_midnight_and_by_a_reset() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(input_size(8, 24)))]
 
     #[test]
     fn all_nodes_learn_all_counts_even_if_messages_are_lost(

@@ -1,6 +1,7 @@
 //! Tests the limiter with more keys than it has token buckets, and with several threads.
 
 use super::*;
+use crate::inputs::input_size;
 
 /// Takes one token for each of many keys. Returns how many were granted.
 fn fill(fixture: &Fixture, policy: &LimitPolicy, names: std::ops::Range<u64>, at: u64) -> u64 {
@@ -12,7 +13,7 @@ fn no_key_costs_more_than_a_hundred_bytes() {
     let fixture = Fixture::new(1_000_000);
     let policy = fixture.policy("per-client", "1/s", 1);
     let (mut at_least, mut worst) = (10_000, (0.0, 0));
-    for name in 1..=1_000_000u64 {
+    for name in 1..=input_size(100_000, 1_000_000u64) {
         let take = LimitCheck { policy: &policy, key: key(&policy, name.to_le_bytes()), cost: 1 };
         assert!(fixture.limiter.admit(&[take], fixture.epoch).is_granted(), "each key has its own bucket");
         if name == at_least {

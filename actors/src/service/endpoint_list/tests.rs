@@ -1,7 +1,10 @@
 use super::*;
-use crate::service::{
-    discovery::{DnsNotFound, DnsRecord, DnsRecordType},
-    endpoint_state::tests::epoch,
+use crate::{
+    inputs::input_size,
+    service::{
+        discovery::{DnsNotFound, DnsRecord, DnsRecordType},
+        endpoint_state::tests::epoch,
+    },
 };
 use config::OsSource;
 use proptest::prelude::*;
@@ -220,6 +223,8 @@ fn outcome() -> impl Strategy<Value = (usize, DnsResponse)> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(input_size(32, 256)))]
+
     /// For any responses, there is always another query to come, and every configured endpoint is in the list, by its
     /// addresses or by its name. [`ResolverFixture::apply`] compares the effects with the list.
     #[test]

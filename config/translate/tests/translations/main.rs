@@ -3,6 +3,9 @@
 mod envoy;
 mod objects;
 
+#[path = "../../../../tests/support/inputs.rs"]
+mod inputs;
+
 use config::{ConfigProblem, ConfigSource, GatewayConfig, LoadResult};
 use std::{
     collections::BTreeMap,

@@ -182,7 +182,7 @@ async fn a_response_that_the_endpoint_refuses_now_is_not_served_stale_any_more()
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stalled_fetch_holds_up_its_waiters_only_until_a_second_one_has_answered() {
     let count = std::sync::atomic::AtomicUsize::new(0);
     let origin = Origin::start(move |exchange| {

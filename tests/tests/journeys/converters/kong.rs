@@ -46,7 +46,7 @@ services:
         ("/topic", "/ic"),
     ] {
         assert_eq!(get(gateway.main(), asked).await.status, 200, "{asked}");
-        let got = origin.requests().pop().expect("a request");
+        let got = origin.last();
         assert_eq!((&*got.target, got.fields.get("host")), (sent, Some(&*origin.address.to_string())), "{asked}");
     }
 }
@@ -215,7 +215,7 @@ async fn a_consumers_own_limit_replaces_the_general_one_and_its_token_stays_in_t
             let expected = if number < admitted { (200, Some("x-total")) } else { (429, None) };
             assert_eq!((answer.status, answer.fields.get("access-control-expose-headers")), expected, "{issuer} {number}");
         }
-        assert_eq!(origin.requests().pop().expect("a request").target, format!("/a?jwt={token}"));
+        assert_eq!(origin.last().target, format!("/a?jwt={token}"));
     }
 }
 

@@ -5,6 +5,7 @@ use super::{
     rest::{alone, call},
     start, until_says,
 };
+use crate::inputs::input_size;
 use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Origin, ask,
@@ -72,6 +73,7 @@ async fn nine_teams_lose_no_request_while_the_tenth_has_lost_its_secret_and_ever
             if let Some(address) = address.get() {
                 assert_eq!(get(address, &format!("/{team}")).await.fields.get("x-key"), Some("key"), "{team}");
                 sent.set(sent.get() + 1);
+                tokio::time::sleep(std::time::Duration::from_millis(input_size(50, 1))).await;
             }
         }
     };

@@ -15,7 +15,7 @@ impl Import {
         let mut clients = Vec::new();
         for at in 0..consumers.len() {
             assert_eq!(self.call(&key(first_key + at)).await.status, 200);
-            let heard = self.origin.requests().pop().expect("a request");
+            let heard = self.origin.last();
             clients.push(heard.fields.get("x-shoal-client").expect("a client").to_string());
         }
         clients

@@ -12,7 +12,7 @@ use shoal_tests::{
 };
 use std::time::Duration;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_key_under_the_old_id_or_without_one_is_fetched_and_forged_tokens_cause_one_fetch() {
     let (old, new, newer, forged) = (SigningKey::new("a"), SigningKey::new("a"), SigningKey::new("a"), SigningKey::new("a"));
     let (issuer, origin) = (Issuer::start(&[&old]).await, Origin::ok().await);

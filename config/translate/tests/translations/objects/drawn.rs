@@ -3,6 +3,7 @@
 //! ("teams"), and all pods serve and report the objects correctly ("truth").
 
 use super::{Site, http_route, ingresses::ingress};
+use crate::inputs::input_size;
 use config::AuthRule;
 use serde_json::json;
 use shoal_translate::objects::{Object, ObjectKind, ObjectStore, Translator};
@@ -241,7 +242,7 @@ impl Run {
 #[test]
 fn drawn_objects_keep_their_protection_and_their_hosts_and_are_reported_truly() {
     let mut first = BTreeMap::new();
-    for seed in 0..SEEDS {
+    for seed in 0..input_size(SEEDS / 8, SEEDS) {
         let mut run = Run::new(seed);
         for step in 0..STEPS {
             run.step();

@@ -1,6 +1,7 @@
 //! Tests of translating Kubernetes Gateways and their routes.
 
 use super::{Site, assert_has, http_route};
+use crate::inputs::input_size;
 use proptest::prelude::*;
 use serde_json::json;
 use shoal_translate::objects::{ObjectStore, Translator};
@@ -229,7 +230,7 @@ fn change(site: &mut Site, (what, is_shop, is_a, is_present): (u8, bool, bool, b
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(12))]
+    #![proptest_config(ProptestConfig::with_cases(input_size(3, 12)))]
 
     #[test]
     fn a_node_that_has_followed_all_changes_serves_what_a_new_one_does(

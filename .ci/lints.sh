@@ -93,4 +93,5 @@ darwin() (
     # This Rust would otherwise link build scripts with a compiler of conda-forge.
     export "CARGO_TARGET_$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)_LINKER=cc"
     cargo check --locked --workspace --all-targets --target "$triple" --target-dir "$target/darwin"
+    cargo check --locked --workspace --test system --target "$triple" --target-dir "$target/darwin"
 )

@@ -104,6 +104,12 @@ tests_of_change() {
             (cd "$crate" && RUST_TEST_THREADS=5 PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}" "$file" --quiet)
         done
     done
+    for word in "$@"; do
+        if [[ $(cargo test --locked --workspace --quiet --test journeys -- --list "$word") != *": test"* ]]; then
+            echo "no journey has $word in its name; for a system test: bash .ci/run system_tests $word"
+            return 1
+        fi
+    done
     if [ ${#journeys[@]} -gt 0 ]; then
         cargo test --locked --workspace --test journeys -- "${journeys[@]}"
     fi

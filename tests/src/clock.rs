@@ -56,6 +56,13 @@ pub(crate) fn begin_step() {
     }
 }
 
+/// Spaces the requests of an endless load on a paused clock, where a simulated second would otherwise cost hundreds of them.
+pub async fn pace_ms(pause: u64) {
+    if is_paused() {
+        tokio::time::sleep(Duration::from_millis(pause)).await;
+    }
+}
+
 /// Returns the result of `work`, and asserts that it has taken exactly so many milliseconds.
 #[track_caller]
 pub fn takes_ms<T>(expected: u64, work: impl Future<Output = T>) -> impl Future<Output = T> {

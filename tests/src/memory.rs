@@ -29,7 +29,7 @@ use std::{
 /// Returns a world for one node: in memory if the test's clock is paused, and the real one otherwise.
 pub fn world() -> Arc<dyn World> {
     match Network::of_test() {
-        Some(network) => Arc::new(MemoryWorld { real: RealWorld::new(), network, host: Arc::default() }),
+        Some(network) => Arc::new(MemoryWorld { real: RealWorld::new(), network, host: Host::of_node() }),
         None => Arc::new(RealWorld::new()),
     }
 }

@@ -67,6 +67,7 @@ impl Limiter {
         receipt.cell.count_admitted(check.cost);
         check.stripe().granted.fetch_add(1, Relaxed);
         if check.policy.is_quota() && !receipt.overflowed {
+            // If the key was reset since the take, these tokens count after the reset, although the bucket no longer has them.
             receipt.cell.update_own_usage(receipt.time, |used| used.saturating_add(check.cost));
             self.mark_quota_used(check, receipt.cell);
         }

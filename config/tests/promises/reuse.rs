@@ -342,7 +342,7 @@ fn compare_among_many(seeds: u64) {
 
 #[test]
 fn a_change_among_many_documents_gives_what_a_fresh_assembly_gives() {
-    compare_among_many(input_size(2, 20));
+    compare_among_many(input_size(4, 20));
 }
 
 #[test]

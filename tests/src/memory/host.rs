@@ -8,6 +8,8 @@ use std::sync::{
 
 #[derive(Default)]
 pub(crate) struct Host {
+    /// False for the test's own clients and endpoints.
+    pub(super) is_node: bool,
     is_killed: AtomicBool,
     opened: Mutex<Vec<Weak<dyn Close>>>,
 }
@@ -18,6 +20,10 @@ pub(super) trait Close: Send + Sync + 'static {
 }
 
 impl Host {
+    pub(super) fn of_node() -> Arc<Self> {
+        Arc::new(Self { is_node: true, ..Self::default() })
+    }
+
     pub(super) fn open<T: Close>(&self, resource: T) -> Arc<T> {
         let resource = Arc::new(resource);
         lock(&self.opened).push(Arc::<T>::downgrade(&resource));

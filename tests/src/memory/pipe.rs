@@ -9,19 +9,26 @@ use std::{
     pin::Pin,
     sync::{Arc, Mutex},
     task::{Context, Poll, Waker, ready},
+    time::Duration,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     task::coop::poll_proceed,
+    time::{Instant, Sleep, sleep},
 };
 
 /// The unread bytes at which a writer has to wait.
 const CAPACITY: usize = 256 * 1024;
 
+/// How long bytes take from one node to another. Nodes tell by the age of an account which of them has opened its own first.
+const LATENCY: Duration = Duration::from_millis(1);
+
 /// One end of a connection.
 pub(crate) struct Pipe {
     socket: Arc<Socket>,
     pub(crate) local: SocketAddr,
+    /// Wakes the reader when the bytes on their way have arrived. `None` unless both ends are nodes.
+    arrival: Option<Pin<Box<Sleep>>>,
 }
 
 struct Socket {
@@ -33,6 +40,8 @@ struct Socket {
 struct Direction {
     unread: BytesMut,
     capacity: usize,
+    /// The time of the latest write, and how many bytes were written at that time.
+    latest: Option<(Instant, usize)>,
     /// Whether the writer has sent its FIN.
     is_finished: bool,
     /// Whether the reader's socket is closed.
@@ -41,6 +50,12 @@ struct Direction {
     resets_at_close: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
+}
+
+impl Direction {
+    fn written_now(&self) -> usize {
+        self.latest.map_or(0, |(at, bytes)| if at == Instant::now() { bytes } else { 0 })
+    }
 }
 
 fn wake(waiting: &mut Option<Waker>) {
@@ -53,9 +68,10 @@ impl Pipe {
     /// Connects two hosts, each with its address, and returns their ends in the same order.
     pub(super) fn pair(near: (&Host, SocketAddr), far: (&Host, SocketAddr)) -> (Self, Self) {
         let [there, back] = [(); 2].map(|()| Arc::new(Mutex::new(Direction { capacity: CAPACITY, ..Direction::default() })));
+        let arrival = || (near.0.is_node && far.0.is_node).then(|| Box::pin(sleep(LATENCY)));
         (
-            Self { socket: near.0.open(Socket { incoming: back.clone(), outgoing: there.clone() }), local: near.1 },
-            Self { socket: far.0.open(Socket { incoming: there, outgoing: back }), local: far.1 },
+            Self { socket: near.0.open(Socket { incoming: back.clone(), outgoing: there.clone() }), local: near.1, arrival: arrival() },
+            Self { socket: far.0.open(Socket { incoming: there, outgoing: back }), local: far.1, arrival: arrival() },
         )
     }
 
@@ -94,17 +110,28 @@ impl Drop for Pipe {
 impl AsyncRead for Pipe {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let budget = ready!(poll_proceed(cx));
-        let mut incoming = lock(&self.socket.incoming);
+        let this = self.get_mut();
+        let mut incoming = lock(&this.socket.incoming);
         // Only a killed node reads from a socket that is closed.
         if incoming.is_closed || (incoming.unread.is_empty() && !incoming.is_finished) {
             incoming.reader = Some(cx.waker().clone());
             return Poll::Pending;
         }
+        let mut arrived = incoming.unread.len();
+        if let Some(arrival) = &mut this.arrival {
+            arrived -= incoming.written_now();
+            if arrived == 0 && !incoming.unread.is_empty() {
+                arrival.as_mut().reset(Instant::now() + LATENCY);
+                // It lies in the future, so this only registers the task.
+                let _ = arrival.as_mut().poll(cx);
+                return Poll::Pending;
+            }
+        }
         budget.made_progress();
         if incoming.unread.is_empty() && incoming.is_reset {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
-        let count = incoming.unread.len().min(into.remaining());
+        let count = arrived.min(into.remaining());
         into.put_slice(&incoming.unread[..count]);
         incoming.unread.advance(count);
         wake(&mut incoming.writer);
@@ -136,7 +163,9 @@ impl AsyncWrite for Pipe {
         // The first write to a closed socket succeeds, and is answered by a reset.
         outgoing.is_reset = outgoing.is_closed;
         wake(&mut outgoing.reader);
-        Poll::Ready(Ok(outgoing.unread.len() - before))
+        let written = outgoing.unread.len() - before;
+        outgoing.latest = Some((Instant::now(), outgoing.written_now() + written));
+        Poll::Ready(Ok(written))
     }
 
     fn is_write_vectored(&self) -> bool {

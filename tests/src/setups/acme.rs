@@ -3,7 +3,6 @@
 use crate::{Gateway, ask, gateway::TOKEN, wait::eventually_some};
 use serde_json::Value;
 use std::path::Path;
-use tokio::io::AsyncReadExt as _;
 
 pub const API: &str = "api.shop.test";
 

@@ -5,7 +5,6 @@ use crate::{
     cluster::{Cluster, Node, Seat, together},
     in_front_of,
 };
-use std::time::Duration;
 
 pub const STATUS: &str = "/ratelimit/status?limit=few&key=127.0.0.1";
 
@@ -15,7 +14,5 @@ pub async fn limited(limit: &str) -> (Cluster, [Seat; 3], [Node; 3], Origin) {
     let origin = Origin::ok().await;
     let rest = format!("{}\n[limit.few]\n{limit}\n", in_front_of(&origin.url(), "limit = \"few\""));
     let (seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
-    // What a node admits in its first seconds is charged, but may be missing from the total that the status shows.
-    tokio::time::sleep(Duration::from_secs(3)).await;
     (cluster, seats, nodes, origin)
 }

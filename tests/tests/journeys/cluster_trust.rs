@@ -131,7 +131,7 @@ async fn a_node_that_has_just_joined_is_ready_once_it_knows_the_keys_of_the_othe
     let page = format!("/v1/apikeys/{}", made.json()["id"].as_str().expect("an id"));
     let token = cluster.token(&founder, "eu", HOUR);
 
-    let unused = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let unused = shoal_tests::ports::listen();
     let lost = cluster.seat("b", "eu").with_token(token).joins_at(unused.local_addr().expect("bound")).start().await;
     let ready = lost.get("/readyz").await;
     assert!(ready.status == 503 && ready.text().contains("catching up"), "{}", ready.text());

@@ -1,7 +1,6 @@
 //! Mistakes in the definitions of a service of gRPC.
 
 use shoal_tests::{Gateway, gateway::whole, get, peers::shoal, ports::unused_address};
-use tokio::io::AsyncBufReadExt as _;
 
 #[tokio::test]
 async fn a_mistake_in_a_proto_file_is_shown_with_its_line() {

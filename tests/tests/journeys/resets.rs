@@ -3,9 +3,9 @@
 use crate::inputs::input_size;
 use serde_json::json;
 use shoal_tests::{
-    Origin,
-    cluster::{Cluster, Node, Seat, together},
-    get, in_front_of,
+    cluster::Node,
+    get,
+    setups::cluster_limits::{STATUS, limited},
     wait::{eventually, until},
 };
 use std::{
@@ -15,17 +15,6 @@ use std::{
     },
     time::Duration,
 };
-
-const STATUS: &str = "/ratelimit/status?limit=few&key=127.0.0.1";
-
-/// Three nodes in two regions that serve the same, with this limit.
-async fn limited(limit: &str) -> (Cluster, [Seat; 3], [Node; 3], Origin) {
-    let cluster = Cluster::new();
-    let origin = Origin::ok().await;
-    let rest = format!("{}\n[limit.few]\n{limit}\n", in_front_of(&origin.url(), "limit = \"few\""));
-    let (seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
-    (cluster, seats, nodes, origin)
-}
 
 async fn reset(node: &Node) {
     let done = node.post("/v1/limits/few/reset", json!({ "key": ["127.0.0.1"] })).await;

@@ -206,7 +206,7 @@ async fn an_unread_response_releases_its_endpoint_though_others_move() {
     let mut stream = 1;
     let goes_on = async {
         while origin.open() > 0 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            shoal_tests::clock::pace_ms(10).await;
             stream += 2;
             caller.send(&Frame::request(stream, "GET", "/quick", false)).await.expect("the gateway reads");
             while caller.next().await.expect("the connection stays").stream != stream {}

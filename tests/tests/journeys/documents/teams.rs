@@ -73,7 +73,7 @@ async fn nine_teams_lose_no_request_while_the_tenth_has_lost_its_secret_and_ever
             if let Some(address) = address.get() {
                 assert_eq!(get(address, &format!("/{team}")).await.fields.get("x-key"), Some("key"), "{team}");
                 sent.set(sent.get() + 1);
-                tokio::time::sleep(std::time::Duration::from_millis(input_size(50, 1))).await;
+                shoal_tests::clock::pace_ms(input_size(50, 1)).await;
             }
         }
     };

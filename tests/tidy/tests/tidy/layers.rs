@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 /// The modules of a crate, from the top. Each imports only from those after it.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("node/src/", &["cli", "lifecycle", "admin", "node", "documents", "objects"]),
+    ("node/src/", &["cli", "lifecycle", "admin", "node", "documents", "objects", "inputs"]),
     (
         "node/data_plane/src/",
         &[
@@ -24,7 +24,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "world",
         ],
     ),
-    ("actors/src/", &["pool_controller", "service", "limiter", "runtime", "overload", "credentials"]),
+    ("actors/src/", &["pool_controller", "service", "limiter", "runtime", "overload", "credentials", "inputs"]),
     ("config/translate/src/", &["envoy_yaml", "objects", "convert"]),
     (
         "config/src/",

@@ -28,6 +28,7 @@ lints_and_build() {
 messages_of_lints_and_build() {
     lints --quiet --message-format json
     cargo test --locked --workspace --no-run --quiet --message-format json
+    cargo test --locked --workspace --no-run --test system --quiet --message-format json
 }
 
 # Each start of cargo may remove the programs and put them back, also when it compiles nothing. Tests that run beside it use copies.

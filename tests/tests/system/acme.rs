@@ -12,7 +12,7 @@ use shoal_tests::{
     setups::acme::{API, GUARDED, admin, alone, listeners, until_failed},
 };
 use std::net::SocketAddr;
-use tokio::io::{AsyncReadExt as _, copy_bidirectional};
+use tokio::io::copy_bidirectional;
 
 fn address(node: &Node, listener: &str) -> SocketAddr {
     node.running().addresses().into_iter().find(|(name, _)| name.as_str() == listener).expect("it has this listener").1

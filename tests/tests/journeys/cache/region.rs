@@ -63,6 +63,8 @@ async fn a_purge_reaches_another_region_and_one_that_was_cut_off_is_named_and_pu
     assert_ne!(first, second);
     send(a.main(), "PUT /", &[]).await;
     eventually("the purge of a write", async || at_c().await != second).await;
+    // A response that is fetched at the very time of a purge counts as purged.
+    eventually("a stored response", async || at_c().await == at_c().await).await;
 
     link.cut();
     let old = at_c().await;

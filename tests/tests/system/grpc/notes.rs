@@ -14,7 +14,6 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    ///
     pub(super) async fn start() -> Self {
         let (server, port) =
             serve(&grpc_python().display().to_string(), &[concat!(env!("CARGO_MANIFEST_DIR"), "/peers/grpc_notes.py")]).await;

@@ -22,7 +22,10 @@ use std::{
 };
 
 /// Where a node keeps the admin token that it has generated: an environment variable that names a directory, and the path below that.
-pub const TOKEN_FOLDERS: [(&str, &str); 2] = [("XDG_RUNTIME_DIR", "shoal"), ("HOME", ".local/state/shoal")];
+pub const TOKEN_FOLDERS: [(&str, &str); 3] = [("XDG_RUNTIME_DIR", "shoal"), ("HOME", ".local/state/shoal"), (STATE_DIR_VARIABLE, "")];
+
+/// The environment variable that has the default of `[node] state_dir`.
+pub const STATE_DIR_VARIABLE: &str = "SHOAL_STATE_DIR";
 
 /// The environment variables from which shoal's commands take a secret.
 const SECRET_VARIABLES: [&str; 3] = ["SHOAL_TOKEN", "SHOAL_JOIN_TOKEN", "SHOAL_BACKUP_PASSPHRASE"];

@@ -55,6 +55,7 @@ mod system {
     mod queues;
     mod readme;
     mod redis;
+    mod redis_failovers;
     mod released;
     mod requests;
     mod restarts;

@@ -55,7 +55,8 @@ impl NodeSections {
         }
 
         let own_files = r.texts.sources().into_iter().map(|(path, _)| path);
-        let token_folders = TOKEN_FOLDERS.iter().filter_map(|(base, folder)| Some(Path::new(&r.implied_variable(base)?).join(folder)));
+        let variable = |name| r.implied_variable(name).filter(|value| !value.is_empty());
+        let token_folders = TOKEN_FOLDERS.iter().filter_map(|(base, folder)| Some(Path::new(&variable(base)?).join(folder)));
         let mut allowances = Allowances {
             granted: self.allowed.iter().cloned().chain([of_served]).collect(),
             private_paths: own_files.chain(token_folders).chain(self.node.state_dir.clone()).collect(),

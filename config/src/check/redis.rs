@@ -2,7 +2,7 @@
 
 use super::{credentials, limit, service::client_identity};
 use crate::{
-    RedisConfig, RedisServer, UpstreamCredentials,
+    RedisConfig, RedisSentinel, RedisServer, UpstreamCredentials,
     file::{ConfigReader, credentials::CredentialsKind, endpoint::is_authority, limit::RedisTable},
     problem::codes,
     source_text::Spanned,
@@ -12,8 +12,9 @@ use std::sync::Arc;
 
 /// Default port of Redis.
 const PORT: u16 = 6379;
+const SENTINEL_PORT: u16 = 26379;
 
-fn server(address: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> RedisServer {
+fn server(address: &Spanned<Arc<str>>, default_port: u16, r: &mut ConfigReader<'_>) -> RedisServer {
     let written = &*address.value;
     if !is_authority(written) {
         r.problems
@@ -21,8 +22,8 @@ fn server(address: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> RedisServer 
             .help("write it as \"redis.internal:6379\"");
     }
     let (host, port) = match written.rsplit_once(':') {
-        Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port.parse().unwrap_or(PORT)),
-        _ => (written, PORT),
+        Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port.parse().unwrap_or(default_port)),
+        _ => (written, default_port),
     };
     let host = host.trim_matches(['[', ']']).into();
     // A refusal is among the errors that the caller counts.
@@ -46,17 +47,38 @@ fn token_credentials(table: &RedisTable, r: &mut ConfigReader<'_>) -> Option<Ups
     credentials::credentials(written, r)
 }
 
+fn sentinel(table: &RedisTable, r: &mut ConfigReader<'_>) -> Option<RedisSentinel> {
+    const HELP: &str = "write the name from `sentinel monitor` in sentinel.conf, as in sentinel = \"mymaster\"";
+    let (user, password) = (table.sentinel_user.as_ref(), table.sentinel_password.as_ref());
+    let Some(name) = &table.sentinel else {
+        if let Some(at) = password.map(|it| it.at).or(user.map(|it| it.at))
+            && table.meta.has_valid(&["sentinel"])
+        {
+            r.problems.error(codes::MISSING_KEY, at, "`sentinel` is missing").help(HELP);
+        }
+        return None;
+    };
+    if name.value.is_empty() || name.value.contains(char::is_whitespace) {
+        r.problems.error(codes::BAD_TEXT, name.at, "the name of a primary is one word").help(HELP);
+    }
+    if let (Some(user), None) = (user, password) {
+        r.problems.warning(codes::NO_EFFECT, user.at, "`sentinel_user` has no effect without a password").help("add `sentinel_password`");
+    }
+    Some(RedisSentinel { name: name.value.clone(), user: user.map(|it| it.value.clone()), password: password.map(|it| it.value.clone()) })
+}
+
 pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Option<RedisConfig> {
     let errors = r.problems.errors();
     let (table, at) = (table.value, table.at);
     let readable = table.meta.has_valid(&["cert", "key"]) && !r.texts.is_damaged(at);
     let identity = client_identity(table.cert.as_ref(), table.key.as_ref(), readable.then_some(at), r);
     let credentials = token_credentials(&table, r);
+    let sentinel = sentinel(&table, r);
     let address = table.address?;
     if address.value.0.is_empty() {
         r.problems.error(codes::EMPTY, address.at, "there is no address").help("write address = \"redis.internal:6379\"");
     }
-    let servers = address.value.0.iter().map(|written| server(written, r)).collect();
+    let servers = address.value.0.iter().map(|written| server(written, if sentinel.is_some() { SENTINEL_PORT } else { PORT }, r)).collect();
     if table.prefix.value.is_empty() || table.prefix.value.contains(['{', '}']) {
         let message = "a prefix cannot be empty or contain braces, by which a Redis Cluster distributes its keys";
         r.problems.error(codes::BAD_TEXT, table.prefix.at, message).help("write prefix = \"shoal\"");
@@ -78,6 +100,7 @@ pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Opt
     (r.problems.errors() == errors).then(|| RedisConfig {
         carried,
         servers,
+        sentinel,
         tls: table.tls.value,
         ca: table.ca.map(|file| file.value.0),
         identity,

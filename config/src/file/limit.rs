@@ -115,8 +115,16 @@ impl ConfigValue for LimitKeyChoice {
 section! {
     /// A Redis server, or one with the same protocol. While it does not respond, the nodes count its limits themselves.
     RedisTable {
-        /// Address of Redis as `host:port`, or a list: a server and its failover servers, or nodes of a Redis Cluster.
+        /// Address of Redis as `host:port`, or a list: a server and its failover servers, nodes of a Redis Cluster, or with `sentinel` the
+        /// Sentinels.
         address: OneOrMany<SharedStr> = required,
+        /// Name under which Redis Sentinel monitors the primary, such as `mymaster`. `address` then lists the Sentinels, whose default port
+        /// is 26379.
+        sentinel: SharedStr,
+        /// User name at the Sentinels. Default: their default user.
+        sentinel_user: SharedStr,
+        /// Password at the Sentinels, which never get `password`.
+        sentinel_password: Secret,
         /// Whether to connect to Redis with TLS.
         tls: bool = false,
         /// PEM file with the CA certificates used to verify Redis. Default: the system's CA certificates.

@@ -9,6 +9,9 @@ use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 pub struct RedisConfig {
     /// The Redis servers, tried in this order until one answers.
     pub servers: Vec<RedisServer>,
+    /// With this, `servers` are Sentinels.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sentinel: Option<RedisSentinel>,
     pub tls: bool,
     /// PEM file with the trusted CAs; `None` means those of the system.
     pub ca: Option<PathBuf>,
@@ -29,6 +32,16 @@ pub struct RedisConfig {
     pub database: u16,
     /// Longest time that a request waits for Redis.
     pub wait: Duration,
+}
+
+/// How Redis Sentinel is asked for the primary.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct RedisSentinel {
+    /// The name under which the Sentinels monitor the primary.
+    pub name: Arc<str>,
+    pub user: Option<Arc<str>>,
+    #[serde(skip)]
+    pub password: Option<Secret>,
 }
 
 /// Address of a Redis server.

@@ -1,5 +1,5 @@
 //! Keeps the state of rate limits with `backend = "redis"` in Redis. `responses.rs` stores cached responses in Redis and `streams.rs`
-//! stores queues, each through a separate [`RedisStore`].
+//! stores queues, each through a separate [`RedisStore`]. `connector.rs` keeps each of them connected.
 //!
 //! All requests share one connection. While Redis is not connected, or when a reply takes longer than the `wait` setting, the node falls
 //! back to its local count. The connection is closed after an error or after `MISSES_MAX` consecutive late replies. A new connection is
@@ -9,8 +9,11 @@
 //! Redis server's clock.
 
 mod bounded_stream;
+mod cluster_nodes;
+mod connector;
 mod dialer;
 mod responses;
+mod sentinels;
 mod sign_in;
 mod streams;
 
@@ -18,27 +21,20 @@ pub(crate) use dialer::RedisDialer;
 pub use dialer::check_files;
 pub use streams::RedisQueue;
 
-use crate::{outbound::upstream_credentials::TokenKeeper, telemetry::log};
+use crate::telemetry::log;
 use actors::limiter::{KeyHash, LimitCheck, RemoteVerdict};
 use arc_swap::ArcSwapOption;
 use aws_lc_rs::digest;
-use cluster::backoff::Backoff;
 use config::RedisServer;
-use dialer::RedisTarget;
 use redis::{Script, aio::MultiplexedConnection};
-use sign_in::SignIn;
 use std::{
-    convert::Infallible,
     sync::{
-        Arc, LazyLock, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
     time::Duration,
 };
-use tokio::{
-    sync::Notify,
-    time::{sleep, timeout},
-};
+use tokio::{sync::Notify, time::timeout};
 
 /// The Redis script that takes tokens from the buckets of all given rate limit keys or from none. The arguments of each key: the time
 /// between two tokens and the time that an empty bucket takes to fill, both in microseconds, the cost, and a sum of flags: 1 if a refusal
@@ -70,10 +66,6 @@ end
 return answer
 ";
 
-/// The Lua script that probes the Redis connection for queues. It fails on a replica, but succeeds on a server that is out of memory,
-/// because messages still have to be consumed from that. Its reply has the same form as that of [`TAKE`].
-static QUEUE_PROBE: LazyLock<Script> = LazyLock::new(|| Script::new("redis.call('DEL', KEYS[1]) return {1, 0}"));
-
 const UNEXPECTED_REPLY: &str = "its reply has an unexpected form";
 const ENDED: &str = "the connection has ended";
 
@@ -85,13 +77,6 @@ const MESSAGE_MAX: usize = 300;
 
 /// How long each step of connecting may take, and each command that no request waits for.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How many redirections of a Redis Cluster are followed in a row.
-const REDIRECTS_MAX: u32 = 4;
-
-/// The first wait between two attempts to connect to Redis. It doubles with each.
-const RETRY_WAIT_MIN: Duration = Duration::from_millis(100);
-const RETRY_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How often a Redis connection is probed. One that passes the first of these probes counts as stable.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -110,6 +95,10 @@ pub struct RedisStore {
     connection: ArcSwapOption<RedisConnection>,
     /// Why the last connection has ended, or why there was none.
     last_failure: ArcSwapOption<String>,
+    /// Why no Sentinel names the primary. The last one that was named stays in use.
+    sentinel_failure: ArcSwapOption<String>,
+    /// Notified when a reply says that the server no longer has shoal's keys.
+    doubted: Notify,
     script: Script,
     /// Notified when the settings have changed.
     changed: Notify,
@@ -132,6 +121,8 @@ impl RedisStore {
             settings: ArcSwapOption::empty(),
             connection: ArcSwapOption::empty(),
             last_failure: ArcSwapOption::empty(),
+            sentinel_failure: ArcSwapOption::empty(),
+            doubted: Notify::new(),
             script: Script::new(TAKE),
             changed: Notify::new(),
         })
@@ -157,9 +148,10 @@ impl RedisStore {
         self.configure(settings.map(|settings| config::RedisConfig { wait, ..settings.clone() }).as_ref());
     }
 
-    /// Why a Redis that is configured cannot be used.
+    /// Why a Redis that is configured cannot be used, or why its failover would not be followed.
     pub(crate) fn outage(&self) -> Option<Arc<String>> {
-        if self.settings.load().is_none() || self.is_connected() { None } else { self.last_failure.load_full() }
+        self.settings.load().as_ref()?;
+        if self.is_connected() { self.sentinel_failure.load_full() } else { self.last_failure.load_full() }
     }
 
     pub fn is_connected(&self) -> bool {
@@ -215,159 +207,19 @@ impl RedisStore {
         self.connection.compare_and_swap(connection, None);
     }
 
+    /// Has the connection probed at once if this error comes from a failover.
+    fn note_error(&self, error: &redis::RedisError) {
+        if matches!(error.code(), Some("READONLY" | "MOVED")) {
+            self.doubted.notify_one();
+        }
+    }
+
     /// Refills the token bucket of one rate limit key. Returns whether Redis has done so.
     pub async fn reset_key(&self, limit: &str, key: KeyHash) -> bool {
         let (Some(settings), Some(connection)) = (self.settings.load_full(), self.connection.load_full()) else { return false };
         let name = limit_key(&settings, limit, key);
         let reply = timeout(PROBE_TIMEOUT, redis::cmd("DEL").arg(name).query_async::<i64>(&mut connection.link.clone())).await;
         reply.is_ok_and(|reply| reply.is_ok())
-    }
-
-    /// Keeps a connection open for as long as the node runs.
-    pub(crate) async fn maintain_connection(&self, dialer: RedisDialer<'_>) {
-        let mut tokens = None;
-        let mut is_reported = false;
-        loop {
-            let Some(settings) = self.settings.load_full() else {
-                tokens = None;
-                is_reported = false;
-                self.changed.notified().await;
-                continue;
-            };
-            tokens =
-                settings.credentials.as_ref().and_then(|credentials| TokenKeeper::of(credentials, tokens.as_ref(), dialer.world.now()));
-            let sign_in = SignIn { settings: &settings, tokens: tokens.as_deref(), world: dialer.world };
-            tokio::select! {
-                biased;
-                () = self.changed.notified() => self.connection.store(None),
-                never = sign_in.fetch_tokens(dialer) => match never {},
-                never = self.keep_connected(sign_in, dialer, &mut is_reported) => match never {},
-            }
-        }
-    }
-
-    /// Keeps reconnecting to Redis with the same settings. `is_reported` is whether the latest log line says that Redis is unusable.
-    async fn keep_connected(&self, sign_in: SignIn<'_>, dialer: RedisDialer<'_>, is_reported: &mut bool) -> Infallible {
-        let servers = &sign_in.settings.servers;
-        let mut retries = Backoff::new(RETRY_WAIT_MIN, RETRY_WAIT_MAX);
-        let mut turn = 0;
-        // Other settings may fail for another reason, which gets a line of its own.
-        let mut has_reported = false;
-        let (again, meanwhile) = match self.purpose {
-            RedisPurpose::Limits => ("counts limits again", "each node counts these limits by itself"),
-            RedisPurpose::Responses => ("holds cached responses again", "each node fetches for its own cache"),
-            RedisPurpose::Queues => ("holds queues again", "their routes answer 503"),
-        };
-        loop {
-            let server = servers[turn % servers.len()].clone();
-            let mut target = RedisTarget { configured: server.host.clone(), server };
-            let mut redirects = 0;
-            let why = loop {
-                let on_stable = || {
-                    retries.reset();
-                    has_reported = false;
-                    if std::mem::take(is_reported) {
-                        log_change(&target.server, again);
-                    }
-                };
-                let ended = self.run_connection(sign_in, &target, dialer, on_stable).await;
-                let was_in_use = self.connection.swap(None).is_some();
-                // Only redirections in a row count: keys may move any number of times.
-                redirects = if was_in_use { 1 } else { redirects + 1 };
-                match ended {
-                    Ok(ended) | Err(ServerFailure::Failed(ended)) => break ended,
-                    Err(ServerFailure::Moved(to)) if redirects <= REDIRECTS_MAX => target.server = to,
-                    Err(ServerFailure::Moved(to)) => break format!("too many redirections, the last to {to}"),
-                }
-                sleep(RETRY_WAIT_MIN).await;
-            };
-            self.last_failure.store(Some(Arc::new(format!("redis {}: {why}", target.server))));
-            if !has_reported {
-                log_change(&target.server, &format!("{why}; {meanwhile} until it replies"));
-                has_reported = true;
-                *is_reported = true;
-            }
-            turn += 1;
-            sleep(retries.next_delay()).await;
-        }
-    }
-
-    /// Opens one Redis connection and keeps it in use until it ends. `Ok` says why it ended, and `Err` why it could not be established.
-    async fn run_connection(
-        &self,
-        sign_in: SignIn<'_>,
-        target: &RedisTarget,
-        dialer: RedisDialer<'_>,
-        on_stable: impl FnOnce(),
-    ) -> Result<String, ServerFailure> {
-        let settings = sign_in.settings;
-        let server = &target.server;
-        let login = sign_in.login().await?;
-        let (link, mut driver) = dialer.dial(sign_in, target, &login, self.purpose).await?;
-        let proved = async {
-            // The first probe also loads the script, which may take longer.
-            self.probe(&link, settings, server, PROBE_TIMEOUT).await?;
-            self.probe(&link, settings, server, settings.wait).await
-        };
-        tokio::select! {
-            proved = proved => proved?,
-            () = &mut driver => return Err(ServerFailure::Failed(ENDED.into())),
-        }
-        let connection =
-            Arc::new(RedisConnection { link: link.clone(), misses: AtomicU32::new(0), failure: OnceLock::new(), given_up: Notify::new() });
-        self.connection.store(Some(connection.clone()));
-        let upkeep = async {
-            sleep(PROBE_INTERVAL).await;
-            self.probe(&link, settings, server, PROBE_TIMEOUT).await?;
-            on_stable();
-            loop {
-                sleep(PROBE_INTERVAL).await;
-                self.probe(&link, settings, server, PROBE_TIMEOUT).await?;
-            }
-        };
-        tokio::select! {
-            biased;
-            () = connection.given_up.notified() => Ok(connection.failure.get().cloned().unwrap_or_default()),
-            () = driver => Ok(ENDED.into()),
-            ended = upkeep => ended,
-            never = sign_in.stay_signed_in(link.clone(), server, login) => match never {},
-        }
-    }
-
-    /// Checks that a Redis server replies within `limit`, by running a script on a key that only probes use.
-    async fn probe(
-        &self,
-        link: &MultiplexedConnection,
-        settings: &config::RedisConfig,
-        server: &RedisServer,
-        limit: Duration,
-    ) -> Result<(), ServerFailure> {
-        let mut script = self.script.prepare_invoke();
-        let mut limit = limit;
-        if self.purpose == RedisPurpose::Queues {
-            (script, limit) = (QUEUE_PROBE.prepare_invoke(), settings.wait.max(limit));
-        }
-        script.key(redis_key(settings, "probe")).arg(1).arg(1_000_000).arg(1).arg(1);
-        let reply = timeout(limit, script.invoke_async::<Vec<i64>>(&mut link.clone())).await;
-        let reply = reply.map_err(|_| format!("it does not reply within {limit:?}"))?;
-        let reply = reply.map_err(|error| match error.redirect_node().and_then(|(to, _)| redirect_target(to, server)) {
-            Some(to) => ServerFailure::Moved(to),
-            None => ServerFailure::Failed(error.to_string()),
-        })?;
-        parse_reply(&reply, 1).map(|_| ()).ok_or_else(|| ServerFailure::Failed(UNEXPECTED_REPLY.into()))
-    }
-}
-
-/// Why a Redis server cannot be used for rate limits.
-enum ServerFailure {
-    Failed(String),
-    /// A Redis Cluster has redirected to this other server, which holds shoal's keys.
-    Moved(RedisServer),
-}
-
-impl From<String> for ServerFailure {
-    fn from(why: String) -> Self {
-        Self::Failed(why)
     }
 }
 

@@ -6,6 +6,10 @@ use cluster::BoxStream;
 use std::{
     io::{Error, Result},
     pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     task::{Context, Poll, ready},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -22,14 +26,24 @@ const RESPONSES_ALLOWANCE: usize = 128 << 20;
 pub(super) struct BoundedStream {
     purpose: RedisPurpose,
     stream: BoxStream,
-    /// How many more bytes Redis may send. On the connection for rate limits, each byte that is written allows one more, because a reply is
-    /// shorter than its command.
-    allowance: usize,
+    pub(super) allowance: ReplyAllowance,
+}
+
+/// How many more bytes Redis may send. On the connection for rate limits, each byte that is written allows one more, because a reply is
+/// shorter than its command.
+#[derive(Clone)]
+pub(super) struct ReplyAllowance(Arc<AtomicUsize>);
+
+impl ReplyAllowance {
+    /// Makes room for a reply that is longer than its command, such as the nodes of a cluster.
+    pub(super) fn expect_long_reply(&self) {
+        self.0.fetch_max(ALLOWANCE_MAX, Relaxed);
+    }
 }
 
 impl BoundedStream {
     pub(super) fn new(stream: BoxStream, purpose: RedisPurpose) -> Self {
-        Self { purpose, stream, allowance: SPARE }
+        Self { purpose, stream, allowance: ReplyAllowance(Arc::new(SPARE.into())) }
     }
 }
 
@@ -37,8 +51,8 @@ impl AsyncRead for BoundedStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<Result<()>> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
-        let left = self.allowance.checked_sub(buf.filled().len() - before);
-        self.allowance = left.ok_or_else(|| Error::other("it sends more than was asked for"))?;
+        let left = self.allowance.0.load(Relaxed).checked_sub(buf.filled().len() - before);
+        self.allowance.0.store(left.ok_or_else(|| Error::other("it sends more than was asked for"))?, Relaxed);
         Poll::Ready(Ok(()))
     }
 }
@@ -46,10 +60,11 @@ impl AsyncRead for BoundedStream {
 impl AsyncWrite for BoundedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, buf))?;
-        self.allowance = match self.purpose {
-            RedisPurpose::Limits => (self.allowance + written).min(ALLOWANCE_MAX),
+        let allowance = match self.purpose {
+            RedisPurpose::Limits => (self.allowance.0.load(Relaxed) + written).min(ALLOWANCE_MAX),
             RedisPurpose::Responses | RedisPurpose::Queues => RESPONSES_ALLOWANCE,
         };
+        self.allowance.0.store(allowance, Relaxed);
         Poll::Ready(Ok(written))
     }
 

@@ -6,7 +6,7 @@
 
 use super::{
     PROBE_TIMEOUT, RedisPurpose,
-    bounded_stream::BoundedStream,
+    bounded_stream::{BoundedStream, ReplyAllowance},
     sign_in::{RedisLogin, SignIn},
 };
 use crate::{
@@ -42,6 +42,18 @@ pub(super) struct RedisTarget {
     pub(super) configured: Arc<str>,
 }
 
+impl RedisTarget {
+    pub(super) fn configured(server: &RedisServer) -> Self {
+        Self { server: server.clone(), configured: server.host.clone() }
+    }
+}
+
+/// An open connection.
+pub(super) struct RedisLink {
+    pub(super) commands: MultiplexedConnection,
+    pub(super) allowance: ReplyAllowance,
+}
+
 impl RedisDialer<'_> {
     /// Returns a connection that has signed in, and the future that has to be polled for it to work.
     pub(super) async fn dial(
@@ -50,20 +62,21 @@ impl RedisDialer<'_> {
         target: &RedisTarget,
         login: &RedisLogin,
         purpose: RedisPurpose,
-    ) -> Result<(MultiplexedConnection, BoxFuture<'static, ()>), String> {
+    ) -> Result<(RedisLink, BoxFuture<'static, ()>), String> {
         let settings = sign_in.settings;
         let stream = BoundedStream::new(self.open(settings, target).await?, purpose);
+        let allowance = stream.allowance.clone();
         // Requests have a shorter time limit of their own.
         let config = AsyncConnectionConfig::new()
             .set_response_timeout(Some(PROBE_TIMEOUT.max(settings.wait)))
             .set_connection_timeout(Some(PROBE_TIMEOUT));
-        let info = login.connection_info(settings.database);
+        let info = login.connection_info();
         let greeted = timeout(PROBE_TIMEOUT, MultiplexedConnection::new_with_config(&info, stream, config)).await;
         let (link, driver) = greeted.map_err(|_| "it does not reply".to_string())?.map_err(|error| match error.kind() {
             redis::ErrorKind::AuthenticationFailed => sign_in.failed(login, &error),
             _ => error.to_string(),
         })?;
-        Ok((link, Box::pin(driver)))
+        Ok((RedisLink { commands: link, allowance }, Box::pin(driver)))
     }
 
     async fn open(self, settings: &RedisConfig, RedisTarget { server, configured }: &RedisTarget) -> Result<BoxStream, String> {

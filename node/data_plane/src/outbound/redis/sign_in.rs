@@ -9,7 +9,7 @@ use crate::{
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use cluster::World;
-use config::{RedisConfig, RedisServer, Secret};
+use config::{RedisConfig, RedisSentinel, RedisServer, Secret};
 use redis::{RedisConnectionInfo, RedisError, aio::MultiplexedConnection};
 use serde_json::Value;
 use std::{convert::Infallible, future::pending, sync::Arc};
@@ -24,10 +24,11 @@ pub(super) struct SignIn<'a> {
     pub(super) world: &'a dyn World,
 }
 
-/// What one `AUTH` sends.
+/// What a new connection sends in `AUTH` and `SELECT`.
 pub(super) struct RedisLogin {
     user: Option<Arc<str>>,
     password: Option<Secret>,
+    database: u16,
 }
 
 impl SignIn<'_> {
@@ -43,7 +44,11 @@ impl SignIn<'_> {
     /// token.
     pub(super) async fn login(self) -> Result<RedisLogin, String> {
         let Some(tokens) = self.tokens else {
-            return Ok(RedisLogin { user: self.settings.user.clone(), password: self.settings.password.clone() });
+            return Ok(RedisLogin {
+                user: self.settings.user.clone(),
+                password: self.settings.password.clone(),
+                database: self.settings.database,
+            });
         };
         let token = timeout(TOKEN_WAIT, tokens.next_token(None, self.world)).await.map_err(|_| {
             format!("there is no token to sign in with: {}", tokens.last_error().as_deref().unwrap_or("its endpoint does not answer"))
@@ -91,13 +96,17 @@ impl SignIn<'_> {
     fn token_login(self, token: Secret) -> Result<RedisLogin, String> {
         let user = self.settings.user.clone().or_else(|| object_id(token.reveal()));
         let user = user.ok_or("the token has no object id (`oid`) to sign in as: write `user` into [redis]")?;
-        Ok(RedisLogin { user: Some(user), password: Some(token) })
+        Ok(RedisLogin { user: Some(user), password: Some(token), database: self.settings.database })
     }
 }
 
 impl RedisLogin {
-    pub(super) fn connection_info(&self, database: u16) -> RedisConnectionInfo {
-        let mut info = RedisConnectionInfo::default().set_db(database.into()).set_skip_set_lib_name();
+    pub(super) fn at_sentinel(sentinel: &RedisSentinel) -> Self {
+        Self { user: sentinel.user.clone(), password: sentinel.password.clone(), database: 0 }
+    }
+
+    pub(super) fn connection_info(&self) -> RedisConnectionInfo {
+        let mut info = RedisConnectionInfo::default().set_db(self.database.into()).set_skip_set_lib_name();
         if let Some(user) = &self.user {
             info = info.set_username(user);
         }

@@ -150,7 +150,7 @@ impl RedisQueue<'_> {
         Ok(Streams { link: connection.link.clone(), keys: [key(""), key(":dead")] })
     }
 
-    /// Whether the first connection to Redis is still being opened.
+    /// Whether the first connection to Redis, or that to its next primary, is still being opened.
     fn is_connecting(&self) -> bool {
         !self.store.is_connected() && self.store.last_failure.load().is_none()
     }
@@ -188,6 +188,7 @@ impl RedisQueue<'_> {
             Ok("taken") => Err(QueueRefusal::IdTaken),
             Ok(_) => Err(QueueRefusal::Full),
             Err(error) => {
+                self.store.note_error(error);
                 self.queue.report(format!("redis: {error}"));
                 // An error that Redis has sent says that the script has not run.
                 Err(match error.code() {
@@ -205,7 +206,10 @@ impl RedisQueue<'_> {
         let mut reader = Reader { consumer, held, settled, upkeep_at: self.world.now(), cursor: None, own: None, has_group: false };
         loop {
             let done = match self.streams() {
-                Ok(mut streams) => self.exchange(&mut streams, &mut reader, receives).await.map_err(|error| format!("redis: {error}")),
+                Ok(mut streams) => self.exchange(&mut streams, &mut reader, receives).await.map_err(|error| {
+                    self.store.note_error(&error);
+                    format!("redis: {error}")
+                }),
                 Err(why) => Err(why),
             };
             let is_down = done.is_err() && !self.is_connecting();
@@ -290,7 +294,12 @@ impl RedisQueue<'_> {
             ("maxmemory_policy:allkeys", "a `maxmemory-policy` by which it may evict the whole queue"),
             ("maxmemory_policy:volatile", "a `maxmemory-policy` by which it may evict the ids of requests, which are then stored again"),
         ];
-        let found: Vec<_> = risks.into_iter().filter(|(line, _)| info.contains(line)).map(|(_, risk)| risk).collect();
+        let mut found: Vec<_> = risks.into_iter().filter(|(line, _)| info.contains(line)).map(|(_, risk)| risk).collect();
+        if info.contains("slave0:") && self.store.settings.load().as_ref().is_some_and(|settings| settings.sentinel.is_none()) {
+            let watchers = streams.ask::<(String, u64)>(cmd("PUBSUB").arg(("NUMSUB", "__sentinel__:hello"))).await;
+            let risk = "Sentinels, whose failover loses confirmed messages unless [redis] names them with `sentinel`";
+            found.extend(watchers.is_ok_and(|(_, count)| count > 0).then_some(risk));
+        }
         if !found.is_empty() {
             self.queue.report(format!("Redis has {}", found.join("; it has ")));
         }

@@ -9,6 +9,7 @@
 //! ignored.
 
 mod backup;
+mod backup_loss;
 mod credentials;
 mod document_store;
 mod known_peers;
@@ -16,6 +17,7 @@ mod record_store;
 mod redb;
 
 pub use backup::{BACKUP_MAX, Backup, BackupError, BackupLabel, PASSPHRASE_MIN};
+pub use backup_loss::BackupLoss;
 pub use credentials::{Credentials, RegionAuthority};
 pub use document_store::{DOCUMENTS_FILE, DocumentStore};
 pub use known_peers::{KnownPeer, PEERS_MAX, select_peers};
@@ -40,6 +42,9 @@ pub const NODE_FILE: &str = "node.redb";
 
 /// The name of the file that is locked while a node runs: two nodes with the same directory would use the same name.
 const LOCK: &str = "node.lock";
+
+/// How many times to try to open a file that another process uses, such as a backup. Each attempt waits for a while by itself.
+const TRIES: usize = 20;
 
 /// A persistent key-value store, whose entries (records) are bytes under a name. Every call may block.
 pub trait KeyValueStore: Send + Sync + 'static {
@@ -77,6 +82,10 @@ pub enum StoreError {
     NotWritable {
         file: PathBuf,
     },
+    /// The file or its directory may not be read, so nothing is known of its content.
+    NotReadable {
+        file: PathBuf,
+    },
     /// The file is not a valid store.
     Damaged {
         file: PathBuf,
@@ -109,6 +118,8 @@ struct NodeStoreInner {
     /// The names of the records that could not be read.
     damaged: Vec<String>,
     trouble: Option<StoreError>,
+    /// Why the file could not be read at the start. It may have secrets that this run must not replace with its own.
+    unread: Option<StoreError>,
 }
 
 const GENERATION: &str = "generation";
@@ -134,8 +145,9 @@ impl NodeStore {
             // If the lock file cannot be created, the store cannot be written either, and `trouble` reports that.
             Err(_) => None,
         };
-        let store = redb::RedbFile::new(disk, folder.join(NODE_FILE));
-        let mut node_store = Self::from_store(Box::new(store));
+        let read = || Self::from_store(Box::new(redb::RedbFile::new(disk.clone(), folder.join(NODE_FILE))));
+        let is_free = |store: &Self| !matches!(store.trouble(), Some(StoreError::InUse { .. }));
+        let mut node_store = (0..TRIES).map(|_| read()).find(is_free).unwrap_or_else(read);
         node_store._lock = lock;
         Ok(node_store)
     }
@@ -170,7 +182,7 @@ impl NodeStore {
     }
 
     fn without(store: Option<Box<dyn KeyValueStore>>, trouble: StoreError) -> Self {
-        let inner = Mutex::new(NodeStoreInner { trouble: Some(trouble), ..NodeStoreInner::default() });
+        let inner = Mutex::new(NodeStoreInner { unread: Some(trouble.clone()), trouble: Some(trouble), ..NodeStoreInner::default() });
         Self { store, disk_access: Mutex::default(), inner, _lock: None }
     }
 
@@ -402,6 +414,13 @@ impl NodeStore {
         if encoded.is_empty() {
             return Ok(());
         }
+        let unread = self.inner().unread.clone();
+        if let Some(why) = unread
+            && !store.read()?.is_empty()
+        {
+            return Err(why);
+        }
+        self.inner().unread = None;
         let changes: Vec<(&str, Option<&[u8]>)> = encoded.iter().map(|(name, bytes)| (name.as_str(), Some(bytes.as_slice()))).collect();
         let written = store.write(&changes);
         let mut inner = self.inner();
@@ -481,6 +500,11 @@ impl fmt::Display for StoreError {
             Self::InUse { file } => write!(f, "{} is in use by another process; every node needs a directory of its own", file.display()),
             Self::Full { file } => write!(f, "{} cannot be written: the disk is full", file.display()),
             Self::NotWritable { file } => write!(f, "{} cannot be written: not permitted", file.display()),
+            Self::NotReadable { file } => write!(
+                f,
+                "{} cannot be read: not permitted; the directory and its files have to belong to the node's user, and commands need that user or root",
+                file.display()
+            ),
             Self::Damaged { file } => {
                 write!(f, "{} is damaged and was not changed; if it is moved away, the node can join again with a token", file.display())
             }

@@ -143,6 +143,15 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Returns a value that changes whenever the file does, without reading the file.
     fn stamp(&self, path: &Path) -> io::Result<FileStamp>;
+
+    /// Whether it is certain that there is no such file. One in a directory that may not be read is not absent.
+    fn is_absent(&self, path: &Path) -> bool {
+        self.stamp(path).is_err_and(|error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory))
+    }
+
+    /// From now on, what root creates below this directory belongs to the directory's owner, so that a node can read what was written
+    /// under `sudo`.
+    fn keep_owner_of(&self, _folder: &Path) {}
 }
 
 /// An open file. Every call may block.

@@ -34,6 +34,7 @@ mod login;
 mod loops;
 mod matcher;
 mod node;
+mod node_identity;
 mod node_sections;
 mod object_part;
 mod object_settings;
@@ -58,6 +59,7 @@ mod webhook;
 
 pub use key_vault::key_vault_access;
 pub(crate) use links::Link;
+pub use node_identity::{NodeIdentity, OwnCluster, node_identity};
 pub(crate) use node_sections::NodeSections;
 pub use object_part::{CheckedPart, ErrorServiceDraft, PartValues, RouteExtras, ShareDraft, check_object_part};
 pub(crate) use part::{Part, SharedTables};

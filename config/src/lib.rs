@@ -50,14 +50,14 @@ mod units;
 mod value_template;
 mod vault_secret;
 
-pub use allowances::{Allowances, NotAllowed, RealPath, TOKEN_FOLDERS, without_dots};
+pub use allowances::{Allowances, NotAllowed, RealPath, STATE_DIR_VARIABLE, TOKEN_FOLDERS, without_dots};
 pub use assembly::{Assembler, Fallbacks, LoadResult, NewerProtection, load, load_text};
 pub use bodies::{
     ApiBody, ApiDocument, ApiForm, ApiOperation, ApiParameter, ApiPath, ApiSegment, BodyFormat, BodySchema, BodyTemplate, DocumentRules,
     FormatRules, JsonNumberText, MULTIPART_FORM, ParameterPlace, ParameterStyle, SchemaViolation, Strictness, TemplateFailure, ValueShape,
     yaml_options,
 };
-pub use check::key_vault_access;
+pub use check::{NodeIdentity, OwnCluster, key_vault_access, node_identity};
 pub use cold::{ColdCollect, ColdSort};
 pub use descriptor_table::DescriptorTable;
 pub use diff::{

@@ -27,6 +27,8 @@ pub(crate) struct LoadedFiles {
     pub(crate) shared_sections: Vec<SharedSection>,
     /// The span from the start of the file that has `[defaults]` to the last value of that table.
     pub(crate) up_to_defaults: Option<Span>,
+    /// Whether `[cluster]` has `tls`, also in a role that does not read its files.
+    pub(crate) has_cluster_tls: bool,
 }
 
 /// Reads one main file: the node's own, or that of a document.
@@ -165,6 +167,7 @@ impl<'r, 's> FileLoader<'r, 's> {
     }
 
     fn read_tables(&mut self, file: u32, mut table: DeTable<'_>) {
+        self.loaded.has_cluster_tls |= table.get("cluster").is_some_and(|cluster| cluster.get_ref().get("tls").is_some());
         self.loaded.shared_sections.extend(self.role.select_sections(file, &mut table, self.reader));
         if let Some(defaults) = table.get("defaults") {
             self.loaded.up_to_defaults = Some(Span::new(file, 0..end_of(defaults)));

@@ -1,8 +1,13 @@
 //! Decides which sections a configuration file may have. Per-node sections are in the node's local file; those that all nodes share may be
 //! in configuration documents stored in the cluster.
 
-use crate::{MAIN_DOCUMENT, file::ConfigReader, problem::codes, source_text::Span};
-use toml::de::DeTable;
+use crate::{
+    MAIN_DOCUMENT,
+    file::{ClusterTable, ConfigReader, ConfigValue, NodeTable, Root},
+    problem::codes,
+    source_text::Span,
+};
+use toml::de::{DeTable, DeValue};
 
 /// The top-level configuration sections that differ between nodes.
 pub(crate) const NODE_SECTIONS: [&str; 11] =
@@ -21,6 +26,10 @@ pub(crate) enum FileRole<'d> {
     OwnBesideDocuments,
     /// The node's local configuration file, read only for its `[key_vault]` and `[node]` sections.
     KeyVaultAccess,
+    /// The node's local configuration file, read only for the keys that say which node it is and where its state is.
+    Identity {
+        with_authority: bool,
+    },
     Document(&'d str),
     /// A file that is being packed to be stored in the cluster as a document, whose name is not known yet.
     Draft,
@@ -37,9 +46,16 @@ impl FileRole<'_> {
     /// the cluster-wide sections of the node's own file except `[auth]`, which may be there to authenticate operators.
     pub(crate) fn select_sections(self, file: u32, table: &mut DeTable<'_>, r: &mut ConfigReader<'_>) -> Vec<SharedSection> {
         if self == Self::KeyVaultAccess {
-            let sections = NODE_SECTIONS.into_iter().chain(MAIN_SECTIONS).chain(DOCUMENT_SECTIONS);
-            for name in sections.filter(|name| !["key_vault", "node"].contains(name)) {
-                table.remove(name);
+            keep_only::<Root>(table, &["version", "include", "key_vault", "node"]);
+            return Vec::new();
+        }
+        if let Self::Identity { with_authority } = self {
+            keep_only::<Root>(table, &["version", "include", "node", "cluster"]);
+            if let Some(DeValue::Table(node)) = table.get_mut("node").map(toml::Spanned::get_mut) {
+                keep_only::<NodeTable>(node, &["name", "region", "state_dir"]);
+            }
+            if let Some(DeValue::Table(cluster)) = table.get_mut("cluster").map(toml::Spanned::get_mut) {
+                keep_only::<ClusterTable>(cluster, if with_authority { &["name", "bind", "authority"] } else { &["name", "bind"] });
             }
             return Vec::new();
         }
@@ -70,6 +86,15 @@ impl FileRole<'_> {
     }
 }
 
+/// Removes the keys of `T` that are not `wanted`. Unknown keys stay, so that a misspelt one is reported.
+fn keep_only<T: ConfigValue>(table: &mut DeTable<'_>, wanted: &[&str]) {
+    let schema = T::schema();
+    let keys = (schema.table().expect("a section is a table").keys)();
+    for key in keys.iter().filter(|key| !wanted.contains(&key.name)) {
+        table.remove(key.name);
+    }
+}
+
 impl SharedSection {
     /// Reports that this section may not be in the local configuration file, because the node gets it from the cluster.
     pub(crate) fn report(&self, r: &mut ConfigReader<'_>) {
@@ -86,7 +111,6 @@ impl SharedSection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::file::{ConfigValue, Root};
 
     #[test]
     fn every_section_is_either_of_a_node_or_shared() {

@@ -18,6 +18,7 @@ mod cluster;
 mod cluster_pages;
 mod completions;
 mod config;
+mod configured_node;
 mod console;
 mod convert;
 mod demo;
@@ -28,6 +29,7 @@ mod events;
 mod explain;
 mod health;
 mod help;
+mod installation;
 mod keyring;
 mod keys;
 mod kubernetes;
@@ -48,6 +50,7 @@ mod serve;
 mod signals;
 mod sim;
 mod status;
+mod systemd;
 mod table;
 mod traffic;
 mod upstreams;
@@ -248,6 +251,8 @@ struct CliContext {
     sockets: Arc<InheritedSockets>,
     /// The name with which the process was started, for commands in messages that users copy.
     program: String,
+    /// Whether the command may use the file, the variables and the state of the node that systemd runs. `shoal run` gets them from its unit.
+    knows_installation: bool,
 }
 
 /// Where a command writes. The handles are not locked, because the access log writes to standard output too.
@@ -267,7 +272,7 @@ struct CliError {
 }
 
 /// Runs the command line. The first argument is the name of the program.
-pub fn main(arguments: impl IntoIterator<Item = OsString>, environment: HashMap<String, String>, sockets: InheritedSockets) -> Exit {
+pub fn main(arguments: impl IntoIterator<Item = OsString>, mut environment: HashMap<String, String>, sockets: InheritedSockets) -> Exit {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let program = arguments.first().map_or("shoal".to_string(), |program| program.to_string_lossy().into_owned());
     let mut command = without_empty(help::grouped_command(), &environment);
@@ -282,7 +287,10 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>, environment: HashMap<
     };
     // It has the help of all commands, which a node would keep for as long as it runs.
     drop(command);
-    let context = CliContext::new(environment, program, sockets);
+    if let Verb::Run(run::Args { state_dir: Some(folder), .. }) = &cli.verb {
+        environment.insert(::config::STATE_DIR_VARIABLE.into(), folder.to_string_lossy().into());
+    }
+    let context = CliContext { knows_installation: !matches!(cli.verb, Verb::Run(_)), ..CliContext::new(environment, program, sockets) };
     let mut out = io::stdout();
     let mut err = io::stderr();
     let mut terminal = Terminal { out: &mut out, err: &mut err };
@@ -372,21 +380,26 @@ impl CliContext {
         let key_vault = Arc::new(KeyVault::new(environment.clone()));
         let sockets = Arc::new(sockets);
         let world = Arc::new(RealWorld::with_remote_files(key_vault.clone()).with_sockets(sockets.clone()));
-        Self { world, environment, key_vault, sockets, program }
+        Self { world, environment, key_vault, sockets, program, knows_installation: false }
     }
 
-    /// The configuration file: `named`, or `shoal.toml` in the current directory, or else that of `SHOAL_CONFIG`.
+    /// The configuration file: `named`, or `shoal.toml` in the current directory, or that of `SHOAL_CONFIG`, or else the installed one.
     fn file(&self, named: Option<&PathBuf>) -> Result<PathBuf, CliError> {
-        match named {
-            Some(path) => Ok(path.clone()),
-            None if self.world.disk().stamp(Path::new(FILE)).is_ok() => Ok(FILE.into()),
-            None => self.environment.get("SHOAL_CONFIG").filter(|path| !path.is_empty()).map(PathBuf::from).ok_or_else(|| CliError {
-                exit: Exit::Failed,
-                code: error::NO_FILE,
-                message: format!("there is no {FILE} here"),
-                help: Some("name a file, or try `shoal demo`".to_string()),
-            }),
-        }
+        let disk = self.world.disk();
+        // `sudo -u` stays in a directory that the other user may not enter, and none of its files is meant.
+        let here = || (!disk.is_absent(Path::new(FILE)) && disk.stamp(Path::new(".")).is_ok()).then(|| FILE.into());
+        let of_variable = || self.environment.get("SHOAL_CONFIG").filter(|path| !path.is_empty()).map(PathBuf::from);
+        let installed = || Some(PathBuf::from(installation::FILE)).filter(|file| self.is_installed(file));
+        named.cloned().or_else(here).or_else(of_variable).or_else(installed).ok_or_else(|| CliError {
+            exit: Exit::Failed,
+            code: error::NO_FILE,
+            message: if disk.is_absent(Path::new(FILE)) {
+                format!("there is no {FILE} here")
+            } else {
+                "this directory may not be read".into()
+            },
+            help: Some("name a file, or try `shoal demo`".to_string()),
+        })
     }
 
     /// Reads a configuration file with all files that it refers to.
@@ -396,7 +409,23 @@ impl CliContext {
 
     fn files(&self, path: &Path) -> crate::lifecycle::reload::ConfigFiles {
         self.key_vault.use_settings_of(path);
-        crate::lifecycle::reload::ConfigFiles { path: path.to_path_buf(), environment: self.environment.clone() }
+        let mut environment = self.environment.clone();
+        if self.is_installed(path)
+            && let Err(error) = installation::add_variables(&*self.world.disk(), Arc::make_mut(&mut environment))
+        {
+            data_plane::telemetry::log::write_line(format_args!("warning: {} cannot be read: {error}", installation::VARIABLES_FILE));
+        }
+        crate::lifecycle::reload::ConfigFiles { path: path.to_path_buf(), environment }
+    }
+
+    /// Whether this is the configuration file of the node that systemd runs.
+    fn is_installed(&self, file: &Path) -> bool {
+        self.knows_installation && installation::has_file(&*self.world.disk(), file)
+    }
+
+    /// The command that starts the node of this file.
+    fn start_command(&self, file: &Path) -> String {
+        if self.is_installed(file) { "systemctl restart shoal".into() } else { format!("{} run -c {}", self.program, file.display()) }
     }
 }
 

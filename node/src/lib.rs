@@ -3,6 +3,7 @@
 //! Request handling runs only code from `data_plane` and none from this crate, so `cargo install` optimises this crate for size.
 
 pub mod admin;
+mod backup_report;
 pub mod cli;
 mod documents;
 pub mod lifecycle;

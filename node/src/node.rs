@@ -1,7 +1,7 @@
 //! Holds all components of a node, for the code that starts it, reconfigures it, or reports on it. Requests and background tasks get only
 //! the components that they use.
 
-use crate::{documents::Documents, objects::Objects};
+use crate::{backup_report::BackupReport, documents::Documents, objects::Objects};
 use actors::limiter::Limiter;
 use cluster::{World, replica::Record, store::NodeStore};
 use config::StartupSettings;
@@ -28,7 +28,7 @@ use data_plane::{
     telemetry::Telemetry,
     usage::Usage,
 };
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{mpsc, watch};
 
 /// One shoal process, or one of several in a simulation.
@@ -41,6 +41,10 @@ pub(crate) struct Node {
     pub(crate) logins: Arc<Logins>,
     /// The `state_dir` that was configured when the node started.
     pub(crate) state_dir: Option<std::path::PathBuf>,
+    /// Whether the `state_dir` ends with the node, as that of a pod without a volume does.
+    pub(crate) is_state_temporary: bool,
+    /// What `shoal backup` has last reported, if anything.
+    pub(crate) backup_report: Mutex<Option<BackupReport>>,
     pub(crate) limiter: Arc<Limiter>,
     pub(crate) cache: Arc<ResponseCache>,
     pub(crate) snapshot: Arc<CurrentSnapshot>,

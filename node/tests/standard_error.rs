@@ -2,6 +2,8 @@
 
 #![expect(clippy::disallowed_methods, reason = "these tests run the program as a process with real files and sockets")]
 
+#[path = "standard_error/backups.rs"]
+mod backups;
 #[path = "support/process.rs"]
 mod process;
 

@@ -260,6 +260,11 @@ impl ApiKeyRegistry {
         self.clients().values().filter(|client| client.is_known() && !client.name.is_empty()).map(|client| client.name.clone()).collect()
     }
 
+    /// Whether there is a client, a user or an operator's key.
+    pub fn has_clients(&self) -> bool {
+        self.clients().values().any(|client| !client.is_ended())
+    }
+
     /// Merges the last-use times of API keys. Calls `latest` with the minute of each key's last use on this node, or 0, and stores the
     /// result as its last use on any node.
     pub fn exchange_last_uses(&self, mut latest: impl FnMut(ApiKeyId, u32) -> u32) {

@@ -146,7 +146,7 @@ impl Record {
     }
 
     /// Returns when an API key expires or retires. `None` also if its terms cannot be read, because a later release may have written them.
-    pub(super) fn expires(&self) -> Option<SystemTime> {
+    pub(crate) fn expires(&self) -> Option<SystemTime> {
         #[derive(Deserialize)]
         struct Ends {
             expires: Option<u64>,

@@ -50,10 +50,10 @@ const LEVEL: i32 = 3;
 pub struct Backup {
     /// The node's own state: [`NODE_FILE`].
     #[prost(btree_map = "string, bytes", tag = "1")]
-    node: StoredRecords,
+    pub(super) node: StoredRecords,
     /// The replicated records: [`RECORDS_FILE`].
     #[prost(btree_map = "string, bytes", tag = "2")]
-    records: StoredRecords,
+    pub(super) records: StoredRecords,
     /// The documents of the configuration with their history: [`DOCUMENTS_FILE`].
     #[prost(btree_map = "string, bytes", tag = "3")]
     documents: StoredRecords,
@@ -71,6 +71,17 @@ pub struct BackupLabel {
     pub node: Arc<str>,
     /// When the backup was made, in the format of RFC 3339.
     pub made: String,
+}
+
+impl BackupLabel {
+    /// Reads the label of a backup file without its passphrase. `None` if the file does not begin with one.
+    pub fn of_file(disk: &dyn Disk, path: &Path) -> std::io::Result<Option<Self>> {
+        let (file, stamp) = disk.open_to_serve(&disk.real_path(path)?)?;
+        let mut head = vec![0; stamp.length.min(HEAD_MAX as u64) as usize];
+        file.read_at(0, &mut head)?;
+        let line = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        Ok(serde_json::from_slice::<BackupHeader>(line).ok().map(|header| header.label))
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -201,7 +212,7 @@ impl Backup {
         std::str::from_utf8(self.of_node(KEYRING)?).ok()?.parse().ok()
     }
 
-    fn of_node(&self, record: &str) -> Option<&[u8]> {
+    pub(super) fn of_node(&self, record: &str) -> Option<&[u8]> {
         verify_checksum(record, self.node.get(record)?)
     }
 
@@ -251,7 +262,7 @@ impl Backup {
 /// Reads the records of one store file. A missing file is not created, because it would belong to the user who makes the backup.
 fn read(disk: &Arc<dyn Disk>, folder: &Path, name: &str) -> Result<StoredRecords, StoreError> {
     let file = folder.join(name);
-    if disk.stamp(&file).is_err() { Ok(StoredRecords::new()) } else { RedbFile::new(disk.clone(), file).read() }
+    if disk.is_absent(&file) { Ok(StoredRecords::new()) } else { RedbFile::new(disk.clone(), file).read() }
 }
 
 /// The authenticated part of a backup file's header line: everything except the checksum, which is computed last.

@@ -1,17 +1,13 @@
 //! Stores the cluster's configuration documents on disk. The database file is created by the first write, so it does not exist on a node
 //! that is configured only by local files.
 
-use super::{KeyValueStore, StoreError, add_checksum, redb::RedbFile, verify_checksum};
+use super::{KeyValueStore, StoreError, TRIES, add_checksum, redb::RedbFile, verify_checksum};
 use crate::Disk;
 use bytes::Bytes;
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 /// The name of the file in `[node] state_dir` that holds the documents of the configuration.
 pub const DOCUMENTS_FILE: &str = "documents.redb";
-
-/// How many times to try to access the file of configuration documents while a backup reads it. Each attempt itself waits a while for the
-/// lock.
-const TRIES: usize = 20;
 
 /// The file in which a node stores the documents of the configuration. Every call may block.
 pub struct DocumentStore {
@@ -23,7 +19,7 @@ pub struct DocumentStore {
 impl DocumentStore {
     pub fn new(disk: Arc<dyn Disk>, folder: Option<&Path>) -> Self {
         let file = folder.map(|folder| folder.join(DOCUMENTS_FILE));
-        let exists = file.as_ref().is_some_and(|file| disk.stamp(file).is_ok());
+        let exists = file.as_ref().is_some_and(|file| !disk.is_absent(file));
         Self { store: file.map(|file| Box::new(RedbFile::sole_writer(disk, file)) as _), exists }
     }
 

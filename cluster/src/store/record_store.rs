@@ -1,7 +1,7 @@
 //! Stores this node's copy of the replicated records. They have their own file because there may be many, and so that problems with it do
 //! not affect the node's identity.
 
-use super::{KeyValueStore, StoreError, add_checksum, redb, verify_checksum};
+use super::{KeyValueStore, StoreError, TRIES, add_checksum, redb, verify_checksum};
 use crate::{
     Disk,
     replica::{LostEdit, Record, RecordId},
@@ -12,10 +12,7 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 /// The name of the file in `[node] state_dir` that holds the replicated records.
 pub const RECORDS_FILE: &str = "records.redb";
 
-/// How many times to try to open a file that another process reads. Each attempt waits for a while by itself.
-const TRIES: usize = 20;
-
-const RECORD: &str = "record/";
+pub(super) const RECORD: &str = "record/";
 const LOST: &str = "lost/";
 
 /// The file in which a node stores the replicated records. Every call may block.

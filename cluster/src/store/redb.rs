@@ -62,7 +62,10 @@ impl RedbFile {
     }
 
     fn open(&self) -> Result<Box<dyn DiskFile>, StoreError> {
-        self.disk.open(&self.file).map_err(|error| StoreError::io(&self.file, &error))
+        self.disk.open(&self.file).map_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied if !self.disk.is_absent(&self.file) => StoreError::NotReadable { file: self.file.clone() },
+            _ => StoreError::io(&self.file, &error),
+        })
     }
 
     /// Opens the file and returns it with its length, or `None` if it is empty.

@@ -72,7 +72,7 @@ fn build_cluster(cluster: Spanned<ClusterTable>, node: &NodeTable, r: &mut Confi
             .error(codes::OUT_OF_RANGE, table.forget_after.at, "`forget_after` must be from 1m to 24h")
             .help("`shoal force-leave` removes a member immediately");
     }
-    if node.state_dir.is_none() && table.authority.is_none() && node.meta.has_valid(&["state_dir"]) {
+    if super::node::state_dir(node, r).is_none() && table.authority.is_none() && node.meta.has_valid(&["state_dir"]) {
         r.problems
             .warning(codes::NO_STATE_DIR, at, "the node forgets its certificate and its peers when it stops")
             .help("add `state_dir = \"/var/lib/shoal\"` to [node]");
@@ -98,7 +98,7 @@ fn build_cluster(cluster: Spanned<ClusterTable>, node: &NodeTable, r: &mut Confi
 }
 
 /// Checks the names of node and region, which appear in certificates, and the zone, which may come from a Kubernetes label.
-fn check_names(node: &NodeTable, r: &mut ConfigReader<'_>) {
+pub(super) fn check_names(node: &NodeTable, r: &mut ConfigReader<'_>) {
     const LABEL: &str = "write up to 63 lower-case letters, digits and `-`";
     // A default has the place of its table, so the name is missing.
     if node.name.at == node.meta.at {

@@ -30,10 +30,10 @@ pub(super) fn node(node: Spanned<NodeTable>, r: &mut ConfigReader<'_>) -> NodeCo
     let header = |name: &Spanned<Arc<str>>| r.header_names.parse(name).map_or_else(|error| error.report(name.at, name, r), Some);
     let client_ip_headers = node.client_ip_headers.iter().filter_map(header).collect();
     NodeConfig {
+        state_dir: state_dir(&node, r),
         name: node.name.value.text,
         region: node.region.value.text,
         zone: node.zone.value.text,
-        state_dir: node.state_dir.map(|folder| folder.value.0),
         workers: node.workers.map(|workers| workers.get()),
         max_connections: node.max_connections.get(),
         max_connections_per_address: node.max_connections_per_address.get(),
@@ -45,6 +45,12 @@ pub(super) fn node(node: Spanned<NodeTable>, r: &mut ConfigReader<'_>) -> NodeCo
         drain_wait: node.drain.wait.0,
         drain_bound: node.drain.bound.0,
     }
+}
+
+/// The `state_dir` of the file, or else that of the environment.
+pub(super) fn state_dir(node: &NodeTable, r: &ConfigReader<'_>) -> Option<std::path::PathBuf> {
+    let of_environment = || r.implied_variable(crate::STATE_DIR_VARIABLE).filter(|folder| !folder.is_empty()).map(Into::into);
+    node.state_dir.as_ref().map(|folder| folder.value.0.clone()).or_else(of_environment)
 }
 
 pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut ConfigReader<'_>) -> Option<ListenerConfig> {

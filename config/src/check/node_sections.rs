@@ -74,7 +74,7 @@ impl NodeSections {
         let key_vault = first(take(&mut roots, |root| root.key_vault.take()), "[key_vault]", r).and_then(|it| key_vault::key_vault(&it, r));
         let cluster = first(take(&mut roots, |root| root.cluster.take()), "[cluster]", r);
         r.has_cluster = cluster.is_some() || r.is_for_any_node;
-        r.has_state_dir = node.state_dir.is_some() || !node.meta.has_valid(&["state_dir"]) || r.is_for_any_node;
+        r.has_state_dir = node::state_dir(&node, r).is_some() || !node.meta.has_valid(&["state_dir"]) || r.is_for_any_node;
 
         let allowed = config.allow.iter().map(|table| allowances::allowance(table, r)).collect();
         let config = config_settings::settings(&config, r);

@@ -25,7 +25,8 @@ section! {
         region: ExternalText = "local",
         /// Availability zone of the node within its region. In a cluster, it must be a valid Kubernetes label value.
         zone: ExternalText = "local",
-        /// Directory for data that must survive a restart, such as API keys and quotas. Each node needs its own.
+        /// Directory for data that must survive a restart, such as API keys and quotas. Each node needs its own. Default: `--state-dir` or
+        /// `SHOAL_STATE_DIR`, which is `/var/lib/shoal` in the systemd unit.
         state_dir: OutputPath,
         /// Number of worker threads that serve requests. Default: one per CPU core; more only add context switches.
         workers: BoundedInt<1, 1024>,

@@ -4,6 +4,7 @@
 
 pub mod address_guard;
 mod blocking;
+mod folder_owner;
 mod inherited;
 mod random;
 pub mod resolve;
@@ -17,6 +18,7 @@ pub use inherited::InheritedSockets;
 
 use self::{
     blocking::{BlockingJob, BlockingThreads},
+    folder_owner::FolderOwner,
     stream::RealStream,
     tcp::{RealListener, connect_tcp},
 };
@@ -29,7 +31,7 @@ use std::{
     net::SocketAddr,
     os::{
         fd::AsRawFd,
-        unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
+        unix::fs::{DirBuilderExt, FileExt, MetadataExt},
     },
     panic::resume_unwind,
     path::{Path, PathBuf},
@@ -51,7 +53,7 @@ impl RealWorld {
     }
 
     pub fn with_remote_files(remote: Arc<dyn RemoteFiles>) -> Self {
-        Self { disk: Arc::new(RealDisk { remote: Some(remote) }), ..Self::new() }
+        Self { disk: Arc::new(RealDisk { remote: Some(remote), ..RealDisk::default() }), ..Self::new() }
     }
 
     pub fn with_sockets(self, inherited: Arc<InheritedSockets>) -> Self {
@@ -146,6 +148,7 @@ const FILE_MAX: u64 = 64 << 20;
 #[derive(Default)]
 struct RealDisk {
     remote: Option<Arc<dyn RemoteFiles>>,
+    owner: FolderOwner,
 }
 
 /// The permissions of a file with secrets in it.
@@ -158,9 +161,11 @@ fn temporary_path(path: &Path) -> PathBuf {
     beside.into()
 }
 
-fn replace(path: &Path, content: &[u8], how: &std::fs::OpenOptions) -> io::Result<()> {
+fn replace(path: &Path, content: &[u8], mode: u32, owner: &FolderOwner) -> io::Result<()> {
     let beside = temporary_path(path);
-    let mut file = how.open(&beside)?;
+    // A temporary file from an earlier attempt may be readable by other users, or be a link.
+    std::fs::remove_file(&beside).or_else(cluster::unless_missing)?;
+    let mut file = owner.create(&beside, mode)?;
     let written = file.write_all(content).and_then(|()| file.sync_all()).and_then(|()| std::fs::rename(&beside, path));
     if let Err(error) = written {
         // An incomplete file is of no use, and the disk may be full.
@@ -255,16 +260,11 @@ impl Disk for RealDisk {
     }
 
     fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        replace(path, content, std::fs::OpenOptions::new().write(true).create(true).truncate(true))
+        replace(path, content, 0o666, &self.owner)
     }
 
     fn replace_secret(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        // A temporary file from an earlier attempt may be readable by other users.
-        match std::fs::remove_file(temporary_path(path)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        replace(path, content, std::fs::OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY))
+        replace(path, content, OWNER_ONLY, &self.owner)
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
@@ -272,8 +272,16 @@ impl Disk for RealDisk {
             && !folder.exists()
         {
             std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+            self.owner.adopt_folder(folder);
         }
-        let opened = std::fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(OWNER_ONLY).open(path);
+        let existing = || std::fs::OpenOptions::new().read(true).write(true).open(path);
+        let opened = match existing() {
+            // Another process may create it at the same time.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.owner.create(path, OWNER_ONLY).or_else(|error| existing().or(Err(error)))
+            }
+            opened => opened,
+        };
         let file = match opened {
             Err(error) if matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied) => {
                 std::fs::File::open(path).map_err(|_| error)?
@@ -303,6 +311,10 @@ impl Disk for RealDisk {
             return stamp;
         }
         stamp_of(&std::fs::metadata(path)?)
+    }
+
+    fn keep_owner_of(&self, folder: &Path) {
+        self.owner.set(folder);
     }
 
     fn open_to_serve(&self, path: &Path) -> io::Result<(Box<dyn DiskFile>, FileStamp)> {

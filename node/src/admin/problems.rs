@@ -2,6 +2,7 @@
 //!
 //! Each part raises its problems in its `report_problems`, and `merge.rs` combines the lists of all members.
 
+mod backups;
 mod certificates;
 mod merge;
 mod queues;
@@ -54,6 +55,10 @@ impl AdminRequest<'_> {
 
 /// Checks the node for problems at intervals, until the future is dropped.
 pub(crate) async fn keep_looking(node: Arc<Node>) {
+    tokio::join!(biased; backups::keep_reading(&node), look_at_intervals(&node));
+}
+
+async fn look_at_intervals(node: &Arc<Node>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let looked_at = node.clone();
@@ -85,6 +90,7 @@ fn look(node: &Node) -> Vec<CurrentProblem> {
 
     let mut found = FoundProblems::default();
     of_process(node, name, &mut found);
+    backups::report(node, name, &mut found);
     if let Some(cluster_node) = &node.cluster_node {
         cluster_node.report_problems(&mut found);
     }

@@ -4,23 +4,22 @@
 //! region's CA, so it can restore a region that has lost all its disks.
 
 mod folder;
+mod guard;
+mod job;
+mod reporting;
 pub(super) mod restore;
 
-use super::{
-    CliContext, CliError, Exit, OutputFormat, Terminal, backup_files,
-    cluster::{ConfiguredNode, retry_while_in_use},
-    duration, error,
-    signals::Signals,
-};
+use super::{CliContext, CliError, Exit, OutputFormat, Terminal, configured_node::ConfiguredNode, duration, error, signals::Signals};
 use ::cluster::{
     Disk,
+    backoff::Backoff,
     store::{Backup, BackupError, BackupLabel, PASSPHRASE_MIN},
 };
 use config::{Secret, format_duration, strip_bom};
-use data_plane::{queues, records::clients::format_date, usage};
-use folder::BackupFolder;
+use data_plane::{queues, usage};
+use job::{BackupFailure, BackupJob};
+use reporting::Reporter;
 use serde::Serialize;
-use serde_json::json;
 use std::{
     io::{self, IsTerminal as _},
     path::{Path, PathBuf},
@@ -31,9 +30,9 @@ use std::{
 /// The file name that stands for standard output or input.
 const STREAM: &str = "-";
 
-/// With `shoal backup --every`, the longest time between two checks of whether a backup is due. The wait before the first check also gives
-/// a new node time to get the cluster's records.
-const LOOK_PAUSE: Duration = Duration::from_secs(300);
+/// With `shoal backup --every`, the first and the longest time between two checks of whether a backup is due.
+const LOOK_PAUSE_MIN: Duration = Duration::from_secs(10);
+const LOOK_PAUSE_MAX: Duration = Duration::from_secs(300);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct BackupArgs {
@@ -41,14 +40,23 @@ pub(super) struct BackupArgs {
     #[arg(short, long, value_name = "FILE", env = "SHOAL_CONFIG")]
     config: Option<PathBuf>,
     /// The file to write, a directory in which each backup gets its own name, or - for standard output.
-    #[arg(long, value_name = "PATH")]
-    to: PathBuf,
+    #[arg(long, value_name = "PATH", required_unless_present = "forget")]
+    to: Option<PathBuf>,
     /// Keep only this many backups of this node in the directory.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     keep: Option<u16>,
     /// Keep running, and make a backup whenever this node's newest backup in the directory reaches this age.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     every: Option<Duration>,
+    /// How often a timer runs this command, so that `shoal status` reports a backup that is overdue.
+    #[arg(long, value_name = "DURATION", value_parser = duration, env = "SHOAL_BACKUP_EXPECT_EVERY")]
+    expect_every: Option<Duration>,
+    /// Make this the latest backup although the state lacks something that the previous one has.
+    #[arg(long, conflicts_with = "every")]
+    accept_loss: bool,
+    /// Make no backup, and end what `shoal status` reports of earlier ones.
+    #[arg(long, conflicts_with = "to")]
+    forget: bool,
     /// Make --every and --keep count the backups of all nodes in the directory, for nodes whose names change.
     #[arg(long, conflicts_with = "queues")]
     any_node: bool,
@@ -130,119 +138,67 @@ impl PassphraseArgs {
 }
 
 pub(super) fn backup(args: &BackupArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let here = ConfiguredNode::with_state_dir(args.config.as_ref(), context, terminal)?;
-    let disk = context.world.disk();
-    let passphrase = args.sealed.passphrase(&*disk)?;
-    let is_stream = args.to == Path::new(STREAM);
-    if is_stream && (args.output == OutputFormat::Json || io::stdout().is_terminal()) {
+    let here = ConfiguredNode::with_state_dir(args.config.as_ref(), context, terminal);
+    let Some(to) = &args.to else { return reporting::forget(&here?.folder, context, terminal) };
+    let reporter = Reporter::new(args, to, here.as_ref().ok(), context);
+    let made = match here.and_then(|here| prepare(args, to, here, context)) {
+        Ok(job) => match args.every {
+            Some(every) => return repeat(every, &job, &reporter, terminal),
+            None => job.make(terminal),
+        },
+        Err(error) => Err(error.into()),
+    };
+    reporter.record(Some(&made), terminal)?;
+    made.map(|_| Exit::Ok).map_err(BackupFailure::into_error)
+}
+
+/// Checks the arguments.
+fn prepare<'a>(args: &'a BackupArgs, to: &'a Path, here: ConfiguredNode, context: &'a CliContext) -> Result<BackupJob<'a>, CliError> {
+    let passphrase = args.sealed.passphrase(&*context.world.disk())?;
+    if passphrase.reveal().len() < PASSPHRASE_MIN {
+        return Err(BackupError::ShortPassphrase.into());
+    }
+    if to == Path::new(STREAM) && (args.output == OutputFormat::Json || io::stdout().is_terminal()) {
         let help = "send it to a file, as in `--to - > shoal.backup`, without `-o json`, and without `-t` for kubectl or docker";
         return Err(CliError::usage("with `--to -`, standard output has the backup alone, and must not be a terminal", help));
     }
-    let flags = [(args.keep.is_some(), "--keep"), (args.every.is_some(), "--every")];
-    if let Some((_, flag)) = flags.into_iter().find(|(is_set, _)| *is_set && (is_stream || disk.list(&args.to).is_err())) {
-        return Err(refused(format!("{} is not a directory, which {flag} needs; create it first", args.to.display())));
-    }
-    match args.every {
-        Some(every) => repeat(every, args, (&here, &passphrase), context, terminal)?,
-        None => make(args, (&here, &passphrase), context, terminal)?,
-    }
-    Ok(Exit::Ok)
-}
-
-type Source<'a> = (&'a ConfiguredNode, &'a Secret);
-
-/// Makes backups until a signal comes. A failed backup does not end the loop, because a pod whose container has ended gets no requests.
-fn repeat(
-    every: Duration,
-    args: &BackupArgs,
-    source: Source<'_>,
-    context: &CliContext,
-    terminal: &mut Terminal<'_>,
-) -> Result<(), CliError> {
-    if every < Duration::from_secs(1) {
+    if args.every.is_some_and(|every| every < Duration::from_secs(1)) {
         return Err(CliError::usage("--every is too short", "use at least 1s, as in --every 24h"));
     }
-    if source.1.reveal().len() < PASSPHRASE_MIN {
-        return Err(BackupError::ShortPassphrase.into());
-    }
-    let world = &context.world;
-    let node = (!args.any_node).then_some(&*source.0.gateway.node.name);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut signals = runtime.block_on(async { Signals::new() })?;
-    writeln!(terminal.err, "a backup goes to {} whenever the newest there is {} old", args.to.display(), format_duration(every))?;
-    loop {
-        // At random, so that nodes that start together do not all find the same backup due.
-        let pause = every.min(LOOK_PAUSE).mul_f64(0.5 + (world.random_u64() % 500) as f64 / 1_000.0);
-        if runtime.block_on(async { tokio::time::timeout(pause, signals.leaving()).await }).is_ok() {
-            return Ok(());
-        }
-        let is_due = BackupFolder::read(&*world.disk(), &args.to).ok().is_none_or(|folder| folder.is_due(node, every, world.wall_time()));
-        if is_due && let Err(error) = make(args, source, context, terminal) {
-            writeln!(terminal.err, "the backup has failed, and is tried again: {}", error.message)?;
-        }
-    }
+    let job = BackupJob { args, to, here, passphrase, context };
+    job.folder()?;
+    Ok(job)
 }
 
-fn make(args: &BackupArgs, (here, passphrase): Source<'_>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
-    let world = &context.world;
-    let disk = context.world.disk();
-    let mut backup = retry_while_in_use(|| Backup::read_from(disk.clone(), &here.folder))?;
-    if backup.is_empty() {
-        return Err(refused(format!("there is no state of a node in {}", here.folder.display())));
-    }
-    if backup.lacks_records() && data_plane::membership::cluster_node::needs_records(&here.gateway) {
-        return Err(CliError {
-            help: Some("back up a node that is ready; `shoal status` says what this one waits for".into()),
-            ..refused(format!("the node in {} does not have the clients and API keys of its cluster yet", here.folder.display()))
-        });
-    }
-    let room = backup.room();
-    // The books come before the messages, so that they know of none that the backup lacks.
-    let folders = [(!args.no_usage, usage::FOLDER, 1), (args.queues, queues::BOOKS_FOLDER, 1), (args.queues, queues::FOLDER, 2)];
-    for (_, folder, rounds) in folders.into_iter().filter(|(is_wanted, ..)| *is_wanted) {
-        backup_files::copy(&*disk, (&here.folder, folder), rounds, room, &mut backup.files).map_err(|error| CliError {
-            help: (error.kind() == io::ErrorKind::FileTooLarge)
-                .then(|| "a backup has at most 1 GiB; leave out --queues or add --no-usage, and copy that directory by other means".into()),
-            ..refused(format!("{} cannot be put into the backup: {error}", here.folder.join(folder).display()))
-        })?;
-    }
-    let node = &here.gateway.node;
-    let made = format_date(world.wall_time());
-    let cluster = here.gateway.cluster.as_ref().map(|cluster| cluster.name.clone());
-    let label = BackupLabel { cluster, region: node.region.clone(), node: node.name.clone(), made };
-
-    let is_stream = args.to == Path::new(STREAM);
-    let folder = if is_stream { None } else { BackupFolder::read(&*disk, &args.to).ok() };
-    let file = if folder.is_some() { args.to.join(folder::file_name(&label)) } else { args.to.clone() };
-    let mut salt = [0; 16];
-    let source = rustls::crypto::aws_lc_rs::default_provider().secure_random;
-    source.fill(&mut salt).map_err(|_| refused("the operating system returned no random data".into()))?;
-    let content = backup.encrypt(label.clone(), passphrase, salt)?;
-    let written =
-        if is_stream { terminal.out.write_all(&content).and_then(|()| terminal.out.flush()) } else { disk.replace_secret(&file, &content) };
-    written.map_err(|error| refused(format!("{} cannot be written: {error}", file.display())))?;
-    match args.output {
-        _ if is_stream => {}
-        OutputFormat::Json => writeln!(terminal.out, "{:#}", json!(BackupSummary::new(&file, content.len(), label, &backup)))?,
-        OutputFormat::Text => writeln!(terminal.out, "{}", file.display())?,
-    }
-    writeln!(terminal.err, "{} records and the state of this node, in {} bytes", backup.len(), content.len())?;
-    write!(terminal.err, "{}", contents(&backup))?;
-    if here.gateway.cluster.as_ref().is_some_and(|cluster| cluster.tls.is_none()) && !backup.can_restore_region(&node.region) {
-        writeln!(
-            terminal.err,
-            "this node cannot sign certificates: to recover a region whose nodes are all lost, you need a backup of a node that can"
-        )?;
-    }
-
-    if let (Some(keep), Some(folder)) = (args.keep, folder) {
-        let others = folder.newest_first((!args.any_node).then_some(&*node.name)).filter(|other| other.path != file);
-        for old in others.skip(usize::from(keep) - 1) {
-            let removed = disk.remove(&old.path).or_else(::cluster::unless_missing);
-            removed.map_err(|error| refused(format!("{} cannot be removed: {error}", old.path.display())))?;
+/// Makes backups until a signal comes. A failed backup does not end the loop, because a pod whose container has ended gets no requests.
+fn repeat(every: Duration, job: &BackupJob<'_>, reporter: &Reporter<'_>, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let world = &job.context.world;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut signals = runtime.block_on(async { Signals::new() })?;
+    writeln!(terminal.err, "a backup goes to {} whenever the newest there is {} old", job.to.display(), format_duration(every))?;
+    reporter.record(None, terminal)?;
+    let mut pauses = Backoff::new(every.min(LOOK_PAUSE_MIN), every.min(LOOK_PAUSE_MAX));
+    let mut is_compared = false;
+    loop {
+        // At random, so that nodes that start together do not all find the same backup due.
+        let pause = pauses.next_delay_with_jitter(world.random_u64());
+        if runtime.block_on(async { tokio::time::timeout(pause, signals.leaving()).await }).is_ok() {
+            return Ok(Exit::Ok);
+        }
+        let recent = job.folder().ok().flatten().and_then(|folder| folder.recent(job.own_name(), every, world.wall_time()));
+        let made = match recent {
+            None => job.make(terminal),
+            // A loss is reported now, and not only when the next backup is due.
+            Some(made) if !is_compared => job.compare().map(|()| made),
+            Some(made) => Ok(made),
+        };
+        is_compared = made.is_ok();
+        // A node that is still starting has its own problem, and its backup becomes overdue.
+        reporter.record(Some(&made).filter(|made| !matches!(made, Err(BackupFailure::NoState(_)))), terminal)?;
+        if let Err(failure) = made {
+            writeln!(terminal.err, "the backup has failed, and is tried again: {}", failure.text())?;
         }
     }
-    Ok(())
 }
 
 fn has_folder(backup: &Backup, folder: &str) -> bool {

@@ -2,14 +2,18 @@
 //!
 //! Both commands work on the `state_dir` of a node, whether or not the node is running.
 
-use super::{CliContext, CliError, Exit, OutputFormat, Terminal, block_on, duration, error};
+use super::{
+    CliContext, CliError, Exit, OutputFormat, Terminal,
+    configured_node::{ConfiguredNode, memory_error, retry_while_in_use},
+    duration, error,
+};
 use ::{
     cluster::{
         join_token::JoinRole,
         keyring::{Keyring, SecretKey},
-        store::{NodeStore, RegionAuthority, StoreError},
+        store::RegionAuthority,
     },
-    config::{ClusterConfig, GatewayConfig, format_duration, is_dns_label, strip_bom},
+    config::{format_duration, is_dns_label, strip_bom},
 };
 use data_plane::membership::{
     authority::{AuthorityError, NODE_LIFE, RootAuthority},
@@ -30,10 +34,6 @@ const LIFE_MIN: Duration = Duration::from_secs(10);
 
 /// The shortest validity of a join token. Less is not enough to copy a token and start a node with it.
 const EXPIRES_MIN: Duration = Duration::from_secs(1);
-
-/// How many times a command tries to open the node's on-disk state while a running node finishes its own write.
-const RETRIES: u32 = 50;
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Subcommand, Debug)]
 pub(super) enum Verb {
@@ -126,8 +126,8 @@ fn create_cluster(
         return Err(already_exists(format!("the node in {} is in a cluster already", here.folder.display())));
     }
 
-    let (gateway, cluster) = (&here.gateway, here.cluster());
-    let (node, region, wall) = (&gateway.node.name, &gateway.node.region, world.wall_time());
+    let cluster = here.cluster();
+    let (node, region, wall) = (&here.node.name, &here.node.region, world.wall_time());
     let root = RootAuthority::create(&cluster.name, wall)?;
     let signer = root.create_region_authority(&cluster.name, region, life, wall)?;
     let credentials = data_plane::membership::authority::CertificateSigner::open(&cluster.name, &signer)?.issue_first(node, wall)?;
@@ -165,7 +165,7 @@ fn create_cluster(
          next:\n  \
          1. keep the root key offline: it is needed only for new regions (`{program} cluster init --region`),\n     \
          and anyone who has it can act as any node\n  \
-         2. {program} run -c {file}\n  \
+         2. {}\n  \
          3. {program} cluster token -c {file}   prints a token for the next node",
         cluster.name,
         root.hash(),
@@ -173,6 +173,7 @@ fn create_cluster(
         certificate_file.display(),
         key_file.display(),
         format_duration(life),
+        context.start_command(&here.file),
     )?;
     Ok(Exit::Ok)
 }
@@ -231,7 +232,7 @@ fn create_region_authority(
 
 fn token(args: TokenArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let here = ConfiguredNode::of(args.config.as_ref(), context, terminal)?;
-    let region = args.region.unwrap_or_else(|| here.gateway.node.region.to_string());
+    let region = args.region.unwrap_or_else(|| here.node.region.to_string());
     check_region(&region)?;
     if args.expires < EXPIRES_MIN {
         return Err(CliError::usage(
@@ -272,76 +273,6 @@ fn token(args: TokenArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> 
     Ok(Exit::Ok)
 }
 
-/// A node as its configuration file describes it, with its `state_dir`.
-pub(super) struct ConfiguredNode {
-    pub(super) file: PathBuf,
-    pub(super) gateway: GatewayConfig,
-    pub(super) folder: PathBuf,
-}
-
-impl ConfiguredNode {
-    /// Reads a node's configuration file. Fails unless the node is in a cluster that signs its own certificates.
-    pub(super) fn of(named: Option<&PathBuf>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Self, CliError> {
-        Self::open(named, context, terminal, |gateway| match &gateway.cluster {
-            None => Some(("there is no [cluster]", "add [cluster] with name = \"shop\" and bind = \"192.0.2.7:7900\"")),
-            Some(cluster) if cluster.tls.is_some() => {
-                Some(("its certificates come from an external CA", "remove `tls` if the cluster should sign its own"))
-            }
-            Some(_) => None,
-        })
-    }
-
-    /// Reads a node's configuration file. Fails unless the node has a `state_dir`.
-    pub(super) fn with_state_dir(named: Option<&PathBuf>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Self, CliError> {
-        Self::open(named, context, terminal, |_| None)
-    }
-
-    fn open(
-        named: Option<&PathBuf>,
-        context: &CliContext,
-        terminal: &mut Terminal<'_>,
-        lacks: impl Fn(&GatewayConfig) -> Option<(&'static str, &'static str)>,
-    ) -> Result<Self, CliError> {
-        let file = context.file(named)?;
-        let loaded = context.load(&file);
-        for problem in loaded.problems.iter().filter(|problem| problem.is_error()) {
-            write!(terminal.err, "{problem}")?;
-        }
-        let Some(gateway) = loaded.gateway else { return Err(CliError::problems(&loaded.problems)) };
-        let no_state_dir = ("the node has no state_dir", "add state_dir = \"/var/lib/shoal\" to [node]");
-        match (lacks(&gateway), gateway.node.state_dir.clone()) {
-            (None, Some(folder)) => Ok(Self { file, gateway, folder }),
-            (lack, _) => {
-                let (message, help) = lack.unwrap_or(no_state_dir);
-                let message = format!("{}: {message}", file.display());
-                Err(CliError { exit: Exit::Failed, code: error::NO_CLUSTER, message, help: Some(help.to_string()) })
-            }
-        }
-    }
-
-    fn cluster(&self) -> &ClusterConfig {
-        self.gateway.cluster.as_ref().expect("what has no cluster is not here")
-    }
-
-    pub(super) fn memory(&self, context: &CliContext) -> Result<NodeStore, CliError> {
-        retry_while_in_use(|| NodeStore::open_shared(context.world.disk(), Some(&self.folder)))
-    }
-}
-
-/// Runs `act` on the node's store, and tries again while a running node has the file open.
-pub(super) fn retry_while_in_use<T>(act: impl Fn() -> Result<T, StoreError>) -> Result<T, CliError> {
-    let tried = block_on(async {
-        for _ in 1..RETRIES {
-            match act() {
-                Err(StoreError::InUse { .. }) => tokio::time::sleep(RETRY_INTERVAL).await,
-                done => return done,
-            }
-        }
-        act()
-    })?;
-    tried.map_err(|error| memory_error(error.to_string()))
-}
-
 /// 256 random bits from the operating system.
 pub(super) fn random_key() -> Result<SecretKey, CliError> {
     let mut bits = [0; 32];
@@ -359,10 +290,6 @@ pub(super) fn check_region(region: &str) -> Result<(), CliError> {
 
 fn already_exists(message: String) -> CliError {
     CliError { exit: Exit::Failed, code: error::CLUSTER_EXISTS, message, help: None }
-}
-
-pub(super) fn memory_error(message: String) -> CliError {
-    CliError { exit: Exit::Failed, code: error::MEMORY, message, help: None }
 }
 
 fn authority_error(message: String) -> CliError {

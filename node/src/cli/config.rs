@@ -4,7 +4,7 @@
 use super::{
     CliContext, CliError, Exit, Terminal,
     admin_client::{AdminClient, SendFailure},
-    cluster::{ConfiguredNode, memory_error},
+    configured_node::{ConfiguredNode, memory_error},
     documents,
 };
 use ::cluster::store::{RECORDS_FILE, RecordStore};

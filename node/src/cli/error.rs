@@ -169,7 +169,9 @@ const TABLE: &[(&str, &str)] = &[
     (
         BACKUP,
         "A backup could not be created, read or restored; the message says why. Nothing was overwritten: a node can be restored only while \
-         it is stopped, into a directory that contains no state. A backup cannot be read without its passphrase.",
+         it is stopped, into a directory that contains no state. A backup cannot be read without its passphrase. A state that has lost \
+         something of the last backup does not replace it: restore that backup, or run `shoal backup --accept-loss`. `shoal status` \
+         reports a failed backup until the next one succeeds, or until `shoal backup --forget`.",
     ),
     (NO_MEMBER, "The node knows no such member of the cluster. `shoal members` lists all members that it knows."),
     (

@@ -5,7 +5,8 @@
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
-    cluster::{ConfiguredNode, random_key, retry_while_in_use},
+    cluster::random_key,
+    configured_node::{ConfiguredNode, retry_while_in_use},
     error,
 };
 use ::cluster::{

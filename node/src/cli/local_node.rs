@@ -1,7 +1,8 @@
-//! Lets commands reach a node on the same machine without options. The address comes from `./shoal.toml`. The admin token that the node
-//! generated comes from a file that only the node's user can read.
+//! Lets commands reach a node on the same machine without options. The address comes from `./shoal.toml` or the installed
+//! file. The admin token that the node generated comes from a file that only the node's user can read.
 
-use super::{CliContext, FILE, admin_client::HostAddress};
+use super::{CliContext, FILE, admin_client::HostAddress, installation};
+use data_plane::telemetry::log;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -22,18 +23,17 @@ fn plain_address(address: SocketAddr) -> HostAddress {
 }
 
 fn configured_address(context: &CliContext) -> Option<HostAddress> {
-    let text = String::from_utf8(context.world.disk().read(Path::new(FILE)).ok()?).ok()?;
-    let files = context.files(Path::new(FILE));
+    let file = context.file(None).ok().filter(|file| file == Path::new(FILE) || context.is_installed(file))?;
+    let warn = |error: &io::Error| {
+        log::write_line(format_args!("warning: {} cannot be read, so {DEFAULT_ADDRESS} is asked: {error}", file.display()))
+    };
+    let text = String::from_utf8(context.world.disk().read(&file).inspect_err(warn).ok()?).ok()?;
+    let files = context.files(&file);
     // The table alone is quick to read, and is found although the rest has mistakes, which is when an operator asks the node.
     let alone = admin_table(&text).and_then(|table| files.load_text_without_secrets(&*context.world, &table).gateway);
     let may_be_elsewhere = || text.contains("admin") || text.contains("include");
     let gateway = alone.or_else(|| may_be_elsewhere().then(|| files.load_without_secrets(&*context.world).gateway)?)?;
-    let mut address = gateway.admin.bind.filter(|address| address.port() != 0)?;
-    match address.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => address.set_ip(Ipv4Addr::LOCALHOST.into()),
-        IpAddr::V6(ip) if ip.is_unspecified() => address.set_ip(Ipv6Addr::LOCALHOST.into()),
-        _ => {}
-    }
+    let address = on_loopback(gateway.admin.bind.filter(|address| address.port() != 0)?);
     address.ip().is_loopback().then(|| HostAddress { tls: gateway.admin.tls.is_some(), ..plain_address(address) })
 }
 
@@ -49,26 +49,49 @@ fn admin_table(text: &str) -> Option<String> {
     Some(lines.collect::<String>()).filter(|table| !table.is_empty())
 }
 
+/// A node that listens on all addresses is asked on loopback.
+fn on_loopback(mut address: SocketAddr) -> SocketAddr {
+    match address.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => address.set_ip(Ipv4Addr::LOCALHOST.into()),
+        IpAddr::V6(ip) if ip.is_unspecified() => address.set_ip(Ipv6Addr::LOCALHOST.into()),
+        _ => {}
+    }
+    address
+}
+
+fn token_name(address: SocketAddr) -> String {
+    format!("admin-{}-{}.token", on_loopback(address).ip(), address.port())
+}
+
+/// Whether this process writes its token where commands look for that of the installed node.
+pub(super) fn has_token_folder_of_unit(context: &CliContext) -> bool {
+    token_paths(DEFAULT_ADDRESS, context).next().is_some_and(|path| path.starts_with(installation::TOKEN_FOLDER))
+}
+
 /// Returns the possible paths of the token file for an admin address, the preferred one first.
 fn token_paths(address: SocketAddr, context: &CliContext) -> impl Iterator<Item = PathBuf> {
-    let name = format!("admin-{}-{}.token", address.ip(), address.port());
+    let name = token_name(address);
     config::TOKEN_FOLDERS.into_iter().filter_map(move |(variable, folder)| {
         let base = Path::new(context.environment.get(variable)?);
         base.is_absolute().then(|| base.join(folder).join(&name))
     })
 }
 
-/// Reads the admin token that a local node of this user has generated for this address.
-pub(super) fn read_token(address: &HostAddress, context: &CliContext) -> Option<String> {
-    if !address.is_local() {
-        return None;
-    }
+/// Returns the files in which a node of this user, or the installed one, may have left the token for this address.
+fn token_files(address: &HostAddress, context: &CliContext) -> Vec<PathBuf> {
     let ips: Vec<IpAddr> = match address.host.parse() {
+        _ if !address.is_local() => Vec::new(),
         Ok(ip) => vec![ip],
         Err(_) => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
     };
+    let addresses = ips.into_iter().map(|ip| SocketAddr::new(ip, address.port));
+    addresses.flat_map(|it| token_paths(it, context).chain([Path::new(installation::TOKEN_FOLDER).join(token_name(it))])).collect()
+}
+
+/// Reads the admin token that a local node has left for this address.
+pub(super) fn read_token(address: &HostAddress, context: &CliContext) -> Option<String> {
     let disk = context.world.disk();
-    let paths = ips.into_iter().flat_map(|ip| token_paths((ip, address.port).into(), context));
+    let paths = token_files(address, context).into_iter();
     // A node that was killed has left its file, perhaps in the other place.
     let (_, newest) = paths.filter_map(|path| Some((disk.stamp(&path).ok()?.modified, path))).max()?;
     Some(String::from_utf8(disk.read(&newest).ok()?).ok()?.trim().to_string())
@@ -76,6 +99,10 @@ pub(super) fn read_token(address: &HostAddress, context: &CliContext) -> Option<
 
 /// What to do about a token that is missing or refused, for a command that was given none.
 pub(super) fn token_help(address: &HostAddress, context: &CliContext) -> String {
+    let is_denied = |file: &PathBuf| context.world.disk().read(file).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+    if let Some(file) = token_files(address, context).into_iter().rfind(is_denied) {
+        return format!("{} may not be read: run the command with sudo, or give a token by --token or SHOAL_TOKEN", file.display());
+    }
     let why = match read_token(address, context) {
         Some(_) => "the token file for this address is out of date",
         None if address.is_local() => "there is no token file for this address in $XDG_RUNTIME_DIR/shoal or ~/.local/state/shoal",

@@ -31,7 +31,16 @@ pub(super) struct Args {
 
 pub(super) fn routes(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let path = context.file(args.file.as_ref())?;
-    let loaded = context.load(&path);
+    let mut loaded = context.load(&path);
+    if loaded.gateway.is_none() {
+        loaded = context.files(&path).load_without_secrets(&*context.world);
+        if loaded.gateway.is_some() {
+            writeln!(
+                terminal.err,
+                "some secrets, variables or files are not available, and count as placeholders: `shoal check` names them"
+            )?;
+        }
+    }
     for problem in loaded.problems.iter().filter(|problem| problem.is_error()) {
         write!(terminal.err, "{problem}")?;
     }

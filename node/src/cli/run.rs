@@ -11,10 +11,10 @@ pub(super) struct Args {
     /// The configuration file; ./shoal.toml if not set.
     #[arg(short, long, value_name = "FILE", env = "SHOAL_CONFIG")]
     config: Option<PathBuf>,
-    /// The node's `[node] state_dir`. If the configuration file is missing or has errors, the node starts with the last good configuration,
-    /// which is stored there.
+    /// The node's `[node] state_dir`, unless the configuration file names one. If that file is missing or has errors, the node starts with
+    /// the last good configuration, which is stored there.
     #[arg(long, value_name = "DIR", env = "SHOAL_STATE_DIR")]
-    state_dir: Option<PathBuf>,
+    pub(super) state_dir: Option<PathBuf>,
     /// A token from `shoal cluster token`, for a node that is not a member yet. It takes precedence over the token in the file.
     #[arg(long, value_name = "TOKEN", env = "SHOAL_JOIN_TOKEN", hide_env_values = true)]
     join_token: Option<String>,
@@ -24,6 +24,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    super::signals::survive_hangup()?;
     let mut failure = match start_from_files(&args, context, terminal) {
         Ok(ended) => return ended,
         Err(failure) => failure,
@@ -60,6 +61,9 @@ fn start(
 ) -> Result<Exit, CliError> {
     if let Some(warning) = insecure_dev_warning(args, &gateway) {
         writeln!(terminal.err, "warning: --insecure-dev: {warning}")?;
+    }
+    if let Some(folder) = &gateway.node.state_dir {
+        context.world.disk().keep_owner_of(folder);
     }
     let given = StartOptions {
         insecure_dev: args.insecure_dev,
@@ -102,9 +106,13 @@ fn from_saved_state(
     terminal: &mut Terminal<'_>,
 ) -> Result<(ConfigFiles, GatewayConfig), CliError> {
     let Some(folder) = &args.state_dir else { return Err(failure) };
+    context.world.disk().keep_owner_of(folder);
     context.key_vault.use_copies_in(folder);
     let Some((main, loaded)) = load_saved_configuration(&context.world.disk(), folder, &context.environment) else {
-        writeln!(terminal.err, "there is no earlier configuration in {}", folder.display())?;
+        match ::cluster::store::NodeStore::open_shared(context.world.disk(), Some(folder)) {
+            Ok(_) => writeln!(terminal.err, "there is no earlier configuration in {}", folder.display())?,
+            Err(error) => writeln!(terminal.err, "no earlier configuration can be served: {error}")?,
+        }
         return Err(failure);
     };
     let path = args.config.clone().unwrap_or(main);

@@ -8,8 +8,9 @@ use super::{
     CliContext, CliError, Exit, Terminal,
     banner::StartupBanner,
     count, error,
-    local_node::{TokenFile, remove_old_tokens},
+    local_node::{TokenFile, has_token_folder_of_unit, remove_old_tokens},
     signals::{Signals, setup_failed},
+    systemd,
 };
 use crate::lifecycle::{
     reload::{ConfigFiles, ReloadOutcome},
@@ -56,14 +57,23 @@ pub(super) fn serve(
         if let Some(address) = running.admin_address() {
             remove_old_tokens(address, context);
         }
-        let token_file =
-            running.admin_address().zip(banner.token.as_deref()).map(|(address, token)| TokenFile::write(address, token, context));
+        // The unit's directory is in memory, so it may also have a configured token.
+        let token = running.admin_token().reveal().to_string();
+        let token_address = if banner.token.is_some() || has_token_folder_of_unit(context) { running.admin_address() } else { None };
+        let token_file = token_address.map(|address| TokenFile::write(address, &token, context));
+        if matches!(token_file, Some(Ok(_))) && systemd::writes_to_journal(context) {
+            banner.token = None;
+        }
         banner.token_place = token_file.as_ref().map(|written| match written {
+            Ok(file) if banner.token.is_none() => format!("commands find its token in {}", file.path.display()),
             Ok(file) => format!("commands of this user find it in {}", file.path.display()),
             Err(why) => format!("commands need it in SHOAL_TOKEN: {why}"),
         });
         write!(terminal.err, "{banner}")?;
         context.sockets.addresses().try_for_each(|address| writeln!(terminal.err, "the socket {address} is inherited"))?;
+        if let Err(error) = systemd::report_started(context) {
+            writeln!(terminal.err, "warning: systemd cannot be told that the node has started: {error}")?;
+        }
         let (leaving, by) = serve_until_shutdown(&running, files.as_ref(), &mut signals, terminal.err).await;
         leave(running, leaving, by, &mut signals, terminal.err).await
     });

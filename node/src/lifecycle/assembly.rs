@@ -65,6 +65,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
     let world = outbound.world.clone();
     let startup_settings = StartupSettings::new(&first.gateway);
     let state_dir = first.gateway.node.state_dir.clone();
+    let is_state_temporary = variables.get("SHOAL_STATE_IS_TEMPORARY").is_some_and(|value| value == "true");
     let queues = Arc::new(Queues::new(world.clone(), telemetry.clone(), state_dir.as_deref()));
     let snapshot = Arc::new(CurrentSnapshot::new(first));
     let listeners = Arc::<Listeners>::default();
@@ -156,6 +157,8 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             records,
             logins,
             state_dir,
+            is_state_temporary,
+            backup_report: Default::default(),
             limiter,
             cache,
             snapshot,

@@ -76,6 +76,15 @@ impl ConfigFiles {
         config::load_text(&self.path, text, &SourceWithoutSecrets(DiskSource { disk: world.disk(), environment: self.environment.clone() }))
     }
 
+    /// Reads only which node the files describe. Blocks.
+    pub(crate) fn load_identity(
+        &self,
+        world: &dyn World,
+        with_authority: bool,
+    ) -> Result<config::NodeIdentity, Vec<config::ConfigProblem>> {
+        config::node_identity(&self.path, with_authority, &DiskSource { disk: world.disk(), environment: self.environment.clone() })
+    }
+
     /// Reads the file as an OpenAPI document, and returns a starter configuration for it. Blocks.
     pub(crate) fn convert_openapi(&self, world: &dyn World) -> Result<String, Box<config::ConfigProblem>> {
         translate::convert_openapi(&self.path.to_string_lossy(), &DiskSource { disk: world.disk(), environment: self.environment.clone() })

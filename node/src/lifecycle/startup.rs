@@ -28,7 +28,7 @@ use cluster::{
     documents::Library,
     keyring::{Keyring, SecretKey},
     offload, offload_in_order,
-    store::{DocumentStore, NodeStore},
+    store::{DocumentStore, NodeStore, StoreError},
 };
 use config::{GatewayConfig, Secret};
 use data_plane::{
@@ -37,7 +37,7 @@ use data_plane::{
         snapshot::{SharedState, Snapshot},
         start_error::StartError,
     },
-    membership::cluster_node::{ClusterNode, JoinOptions},
+    membership::cluster_node::{ClusterNode, JoinOptions, needs_records},
     outbound::{
         Outbound,
         http_client::ProxySettings,
@@ -136,6 +136,7 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     let cluster_node = ClusterNode::open(&world, &gateway, &join, node_store.as_ref(), &limiter, &keys, &cache).await;
     let cluster_node = cluster_node.map_err(|error| StartError::Cluster(Box::new(error)))?;
     let records = Arc::new(open_records(&world, &gateway, node_store.clone(), cluster_node.is_none(), keys).await);
+    require_readable(records.last_error(), &gateway)?;
     if let Some(cluster_node) = &cluster_node {
         cluster_node.begin_catching_up(&records, &gateway).await;
     }
@@ -208,7 +209,19 @@ async fn open_node_store(world: &Arc<dyn World>, gateway: &GatewayConfig) -> Res
     let disk = world.disk();
     let folder = gateway.node.state_dir.clone();
     let opened = offload(&**world, move || NodeStore::open(disk, folder.as_deref())).await;
-    opened.map(|store| Some(Arc::new(store))).map_err(StartError::Memory)
+    let store = opened.map_err(StartError::Memory)?;
+    require_readable(store.trouble(), gateway)?;
+    Ok(Some(Arc::new(store)))
+}
+
+/// Refuses to start a node that needs its state and may not read it: it would take itself for new, and refuse valid keys.
+fn require_readable(trouble: Option<StoreError>, gateway: &GatewayConfig) -> Result<(), StartError> {
+    match trouble {
+        Some(error @ StoreError::NotReadable { .. }) if gateway.cluster.is_some() || needs_records(gateway) => {
+            Err(StartError::Memory(error))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Opens the node's replicated records. Without a cluster (`is_alone`), API keys are checked with the node's own pepper.

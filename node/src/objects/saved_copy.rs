@@ -47,7 +47,8 @@ impl SavedCopy {
 
     /// Reads the saved copy of the Kubernetes objects, if there is a usable one. Blocks.
     pub(super) fn read(&self) -> Option<ObjectStore> {
-        let store = ObjectStore::of_copy(&self.world.disk().read(self.path.as_ref()?).ok()?);
+        let path = self.path.as_ref()?;
+        let store = ObjectStore::of_copy(&log::saved_copy(path, self.world.disk().read(path))?);
         if store.is_none() {
             log::write_line(format_args!("kubernetes: {FILE} is damaged, or from a later release; the node waits for its API server"));
         }

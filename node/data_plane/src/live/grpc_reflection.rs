@@ -77,7 +77,7 @@ impl ReflectedMethods {
     /// Starts with the reflected gRPC definitions that an earlier run has saved, if any. Blocks on that file.
     pub(crate) fn prepare(settings: &GrpcTranscoding, service: &ServiceName, state_dir: Option<&Path>, read: ReadFile<'_>) -> Self {
         let file = state_dir.map(|folder| folder.join(format!("grpc-{service}.binpb")));
-        let definitions = file.as_ref().and_then(|file| read(file).ok()).unwrap_or_default();
+        let definitions = file.as_ref().and_then(|file| log::saved_copy(file, read(file))).unwrap_or_default();
         // A damaged file is replaced once the service answers.
         let transcoder = Transcoder::from_descriptor_set(settings, &definitions);
         let file_error = if definitions.is_empty() { None } else { transcoder.as_ref().err().map(|error| error.message.clone()) };

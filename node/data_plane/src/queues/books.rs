@@ -89,7 +89,7 @@ impl BooksFile {
 
     /// Checks whether the counters file has been deleted. If so, the next write creates it again.
     pub(super) fn check(&mut self, disk: &dyn Disk) {
-        if self.file.is_some() && disk.stamp(&self.path).is_err() {
+        if self.file.is_some() && disk.is_absent(&self.path) {
             (self.file, self.written) = (None, Balance::default());
         }
     }

@@ -33,6 +33,14 @@ impl Write for TimestampWriter<'_> {
     }
 }
 
+/// Returns the content of a saved copy that the node can do without. Logs why it cannot be read, unless it is absent.
+pub fn saved_copy(file: &std::path::Path, content: io::Result<Vec<u8>>) -> Option<Vec<u8>> {
+    if let Some(error) = content.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+        write_line(format_args!("disk: the copy in {} is not used, because it cannot be read: {error}", file.display()));
+    }
+    content.ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -24,7 +24,7 @@ const SUBJECTS_MAX: usize = 50;
 
 /// The most characters in the subject and in the detail text of an entry in the node's list of problems. Parts of them come from other
 /// programs.
-const TEXT_MAX: usize = 300;
+const TEXT_MAX: usize = 500;
 
 /// How long a problem must last before its beginning and its end are written to the event log.
 const ANNOUNCED_AFTER: Duration = Duration::from_secs(4);

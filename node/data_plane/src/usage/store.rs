@@ -100,6 +100,7 @@ impl UsageStore {
             return false;
         }
         let listed = self.folder.as_ref().map_or(Ok(Vec::new()), |folder| self.disk.list(folder).or_else(cluster::unless_missing));
+        let listed = listed.and_then(|paths| paths.iter().find_map(|path| self.denial(path)).map_or(Ok(paths), Err));
         (self.is_opened, self.unopened) = (listed.is_ok(), listed.as_ref().err().map(ToString::to_string));
         for path in listed.into_iter().flatten() {
             let text = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -116,6 +117,12 @@ impl UsageStore {
             }
         }
         self.is_opened
+    }
+
+    /// Returns the error for a file that may not be read. It must not be replaced like one that is damaged or absent.
+    fn denial(&self, path: &Path) -> Option<io::Error> {
+        let error = self.disk.open_to_serve(path).err().filter(|error| error.kind() == io::ErrorKind::PermissionDenied)?;
+        Some(io::Error::other(format!("{}: {error}", path.display())))
     }
 
     /// Finds the versions of a usage file on the disk. A version that a crash has cut short is left out.

@@ -1,5 +1,7 @@
 //! A directory of backups. Each file name contains the node's name and the time of the backup.
 
+use super::{STREAM, refused};
+use crate::cli::CliError;
 use ::cluster::{Disk, store::BackupLabel};
 use config::ColdSort as _;
 use std::{
@@ -8,33 +10,44 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+/// The extension of a backup that lacks something of an earlier one. No release takes such a file for the latest.
+pub(super) const INCOMPLETE: &str = "incomplete";
+
 pub(super) struct BackupFolder(Vec<BackupFile>);
 
 pub(super) struct BackupFile {
     pub(super) path: PathBuf,
-    node: String,
-    made: SystemTime,
+    pub(super) node: String,
+    pub(super) made: SystemTime,
+    is_complete: bool,
 }
 
 pub(super) fn file_name(label: &BackupLabel) -> String {
     format!("shoal-{}-{}.backup", label.node, label.made.replace([':', '-'], ""))
 }
 
-fn parse_time(text: &str) -> Option<SystemTime> {
-    Some(SystemTime::UNIX_EPOCH + Duration::from_secs(text.parse::<jiff::Timestamp>().ok()?.as_second().try_into().ok()?))
+pub(super) fn parse_time(text: &str) -> Option<SystemTime> {
+    Some(SystemTime::UNIX_EPOCH + Duration::from_millis(text.parse::<jiff::Timestamp>().ok()?.as_millisecond().try_into().ok()?))
 }
 
 impl BackupFile {
     /// Reads the node and the time from a backup's file name. `None` for a file that `shoal backup` has not named.
     fn of(path: PathBuf) -> Option<Self> {
-        let (node, time) = path.file_name()?.to_str()?.strip_prefix("shoal-")?.strip_suffix(".backup")?.rsplit_once('-')?;
-        Some(Self { node: node.into(), made: parse_time(time)?, path })
+        let is_complete = path.extension().filter(|it| *it == "backup" || *it == INCOMPLETE)? != INCOMPLETE;
+        let (node, time) = path.file_stem()?.to_str()?.strip_prefix("shoal-")?.rsplit_once('-')?;
+        Some(Self { node: node.into(), made: parse_time(time)?, is_complete, path })
     }
 }
 
 impl BackupFolder {
-    pub(super) fn read(disk: &dyn Disk, folder: &Path) -> io::Result<Self> {
-        Ok(Self::of(disk.list(folder)?))
+    /// Returns `None` if there is no directory at this path.
+    pub(super) fn read(disk: &dyn Disk, folder: &Path) -> Result<Option<Self>, CliError> {
+        match disk.list(folder) {
+            _ if folder == Path::new(STREAM) => Ok(None),
+            Ok(paths) => Ok(Some(Self::of(paths))),
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+            Err(error) => Err(refused(format!("{} cannot be read: {error}", folder.display()))),
+        }
     }
 
     fn of(paths: Vec<PathBuf>) -> Self {
@@ -45,12 +58,19 @@ impl BackupFolder {
 
     /// Returns the backups of one node, or of all nodes, the newest first.
     pub(super) fn newest_first(&self, node: Option<&str>) -> impl Iterator<Item = &BackupFile> {
-        self.0.iter().rev().filter(move |file| node.is_none_or(|node| file.node == node))
+        self.0.iter().rev().filter(move |file| file.is_complete && node.is_none_or(|node| file.node == node))
     }
 
-    /// Whether no backup is younger than `every`. A backup from far in the future was made with a wrong clock, and does not count.
-    pub(super) fn is_due(&self, node: Option<&str>, every: Duration, now: SystemTime) -> bool {
-        !self.newest_first(node).any(|file| now.duration_since(file.made).unwrap_or_else(|ahead| ahead.duration()) < every)
+    pub(super) fn incomplete(&self, node: Option<&str>) -> impl Iterator<Item = &BackupFile> {
+        self.0.iter().filter(move |file| !file.is_complete && node.is_none_or(|node| file.node == node))
+    }
+
+    /// The time of the newest backup that is younger than `every`. One from far in the future was made with a wrong clock, and does not
+    /// count.
+    pub(super) fn recent(&self, node: Option<&str>, every: Duration, now: SystemTime) -> Option<SystemTime> {
+        self.newest_first(node)
+            .map(|file| file.made)
+            .find(|made| now.duration_since(*made).unwrap_or_else(|ahead| ahead.duration()) < every)
     }
 }
 
@@ -64,12 +84,16 @@ mod tests {
             "shoal-a-20270101T020000Z.backup",
             "shoal-a-b-20270102T020000Z.backup",
             "shoal-a-copy.backup",
+            "shoal-a-20270102T020000Z.incomplete",
             "shoal-a-20990101T020000Z.backup",
         ];
         let folder = BackupFolder::of(names.map(PathBuf::from).into());
         let now = parse_time("2027-01-02T03:00:00Z").expect("a time");
         let day = Duration::from_secs(86_400);
-        assert_eq!([Some("a"), Some("a-b"), Some("c"), None].map(|node| folder.is_due(node, day, now)), [true, false, true, false]);
+        assert_eq!(
+            [Some("a"), Some("a-b"), Some("c"), None].map(|node| folder.recent(node, day, now).is_none()),
+            [true, false, true, false]
+        );
         assert_eq!(folder.newest_first(Some("a")).count(), 2);
     }
 }

@@ -3,11 +3,11 @@
 use super::{BackupSummary, PassphraseArgs, STREAM, contents, folder::BackupFolder, has_folder, refused};
 use crate::cli::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
-    cluster::{ConfiguredNode, memory_error, retry_while_in_use},
+    configured_node::{ConfiguredNode, memory_error, retry_while_in_use},
 };
 use ::cluster::{
     Disk,
-    store::{BACKUP_MAX, Backup, BackupLabel, NodeStore, RegionAuthority},
+    store::{BACKUP_MAX, Backup, BackupError, BackupLabel, NodeStore, RegionAuthority, StoreError},
 };
 use config::Secret;
 use data_plane::{
@@ -53,8 +53,7 @@ impl OpenedBackup {
     /// Reads and decrypts a backup. From a directory it takes the newest backup of `node`, or else the newest of all.
     pub(in crate::cli) fn open(path: &Path, node: Option<&str>, sealed: &PassphraseArgs, disk: &dyn Disk) -> Result<Self, CliError> {
         let passphrase = sealed.passphrase(disk)?;
-        let folder = if path == Path::new(STREAM) { None } else { BackupFolder::read(disk, path).ok() };
-        let file = match folder {
+        let file = match BackupFolder::read(disk, path)? {
             Some(folder) => {
                 let newest = folder.newest_first(node).chain(folder.newest_first(None)).next();
                 newest.ok_or_else(|| refused(format!("{} has no file shoal-NODE-TIME.backup", path.display())))?.path.clone()
@@ -62,10 +61,7 @@ impl OpenedBackup {
             None => path.to_path_buf(),
         };
         let content = read(disk, &file).map_err(|error| refused(format!("{} cannot be read: {error}", file.display())))?;
-        // Version 0.1.0 and older included the byte order mark of the passphrase file in the passphrase.
-        let marked = || Backup::decrypt(&content, &Secret::new(format!("\u{feff}{}", passphrase.reveal())));
-        let opened = Backup::decrypt(&content, &passphrase).or_else(|error| marked().map_err(|_| error));
-        let (label, backup) = opened.map_err(|error| match file == path {
+        let (label, backup) = decrypt(&content, &passphrase).map_err(|error| match file == path {
             true => CliError::from(error),
             // An older backup is not taken unasked, because it would undo revocations.
             false => CliError {
@@ -111,14 +107,15 @@ pub(in crate::cli) fn check_same_root(cluster: &str, restored: &RegionAuthority,
 
 pub(in crate::cli) fn restore(args: &RestoreArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let disk = context.world.disk();
-    let here = if args.check { None } else { Some(ConfiguredNode::with_state_dir(args.config.as_ref(), context, terminal)?) };
-    if let Some(here) =
-        here.as_ref().filter(|it| args.if_empty && !Backup::read_from(disk.clone(), &it.folder).is_ok_and(|it| it.is_empty()))
+    let here = if args.check { None } else { Some(ConfiguredNode::with_authority(args.config.as_ref(), context, terminal)?) };
+    if let Some(here) = &here
+        && args.if_empty
+        && has_state(here, context)?
     {
         writeln!(terminal.err, "{} already contains a node's state, so nothing is restored", here.folder.display())?;
         return Ok(Exit::Ok);
     }
-    let own_name = here.as_ref().map(|here| &*here.gateway.node.name);
+    let own_name = here.as_ref().map(|here| &*here.node.name);
     let OpenedBackup { file, bytes, label, backup } = OpenedBackup::open(&args.file, own_name, &args.sealed, &*disk)?;
     let of = origin(&label);
     let summary = BackupSummary::new(&file, bytes, label.clone(), &backup);
@@ -131,14 +128,14 @@ pub(in crate::cli) fn restore(args: &RestoreArgs, context: &CliContext, terminal
         }
     }
     let Some(here) = here else { return Ok(Exit::Ok) };
-    let node = &here.gateway.node;
-    let cluster = here.gateway.cluster.as_ref();
+    let node = &here.node;
+    let cluster = node.cluster.as_ref();
     let name = cluster.map(|cluster| cluster.name.clone());
     if label.cluster.is_some() && label.cluster != name {
         let ours = name.map_or("no cluster".to_string(), |name| format!("cluster `{name}`"));
         return Err(refused(format!("the backup is of {of}, and {} says {ours}", here.file.display())));
     }
-    let made_here = cluster.is_some_and(|cluster| cluster.tls.is_none()) && label.cluster.is_some();
+    let made_here = cluster.is_some_and(|cluster| !cluster.has_external_certificates) && label.cluster.is_some();
     let same = (&label.node, &label.region) == (&node.name, &node.region);
     if made_here && !same && !backup.can_restore_region(&node.region) {
         return Err(CliError {
@@ -181,7 +178,7 @@ pub(in crate::cli) fn restore(args: &RestoreArgs, context: &CliContext, terminal
     }
     let program = &context.program;
     let file = here.file.display();
-    writeln!(terminal.out, "restored into {}\n\nnext:\n  1. {program} run -c {file}", here.folder.display())?;
+    writeln!(terminal.out, "restored into {}\n\nnext:\n  1. {}", here.folder.display(), context.start_command(&here.file))?;
     if made_here {
         writeln!(terminal.out, "  2. {program} cluster token -c {file}   prints a token for the next node")?;
     }
@@ -203,8 +200,22 @@ fn note_restore(backup: &mut Backup, label: &BackupLabel, (state_dir, node): (&P
     backup.files.insert(path, json!(History::restored(of_backup, node, made, now)).to_string().into());
 }
 
+pub(super) fn decrypt(content: &[u8], passphrase: &Secret) -> Result<(BackupLabel, Backup), BackupError> {
+    // Version 0.1.0 and older included the byte order mark of the passphrase file in the passphrase.
+    let marked = || Backup::decrypt(content, &Secret::new(format!("\u{feff}{}", passphrase.reveal())));
+    Backup::decrypt(content, passphrase).or_else(|error| marked().or(Err(error)))
+}
+
+/// Whether a node has state. A damaged file counts, because the node starts all the same, and nothing may overwrite it.
+fn has_state(here: &ConfiguredNode, context: &CliContext) -> Result<bool, CliError> {
+    match Backup::read_from(context.world.disk(), &here.folder) {
+        Err(error @ StoreError::NotReadable { .. }) => Err(memory_error(error.to_string())),
+        read => Ok(!read.is_ok_and(|state| state.is_empty())),
+    }
+}
+
 /// Reads a backup, which may be larger than the limit for other files.
-fn read(disk: &dyn Disk, file: &Path) -> io::Result<Vec<u8>> {
+pub(super) fn read(disk: &dyn Disk, file: &Path) -> io::Result<Vec<u8>> {
     if file == Path::new(STREAM) {
         let mut content = Vec::new();
         io::stdin().take(BACKUP_MAX as u64 + 1).read_to_end(&mut content)?;
@@ -212,12 +223,12 @@ fn read(disk: &dyn Disk, file: &Path) -> io::Result<Vec<u8>> {
     }
     let length = usize::try_from(disk.stamp(file)?.length).ok().filter(|length| *length <= BACKUP_MAX);
     let mut content = vec![0; length.ok_or(io::ErrorKind::FileTooLarge)?];
-    disk.open(file)?.read_at(0, &mut content)?;
+    disk.open_to_serve(&disk.real_path(file)?)?.0.read_at(0, &mut content)?;
     Ok(content)
 }
 
 /// Issues a new certificate if the one in the backup has expired or belongs to another node.
-fn certify(folder: &Path, cluster: &str, node: &config::NodeConfig, context: &CliContext) -> Result<(), CliError> {
+fn certify(folder: &Path, cluster: &str, node: &config::NodeIdentity, context: &CliContext) -> Result<(), CliError> {
     let memory = retry_while_in_use(|| NodeStore::open_shared(context.world.disk(), Some(folder)))?;
     let signer = memory.region_authority(&node.region).ok_or_else(|| memory_error("the CA of the region cannot be read".into()))?;
     let credentials = CertificateSigner::open(cluster, &signer)?.issue_first(&node.name, context.world.wall_time())?;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cli::Cli;
-use ::cluster::{World, join_token};
+use ::cluster::{World, join_token, store::NodeStore};
 use clap::Parser;
 use data_plane::{
     membership::{

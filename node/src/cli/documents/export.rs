@@ -143,10 +143,16 @@ fn written_earlier(folder: &Path, context: &CliContext) -> BTreeSet<PathBuf> {
 fn unapplied_edits(folder: &Path, Served { index, files }: &Served, unedited: &BTreeSet<PathBuf>, context: &CliContext) -> Vec<String> {
     let disk = context.world.disk();
     let listed = disk.read(&folder.join(INDEX));
-    if listed.is_ok() && disk.read(&folder.join(WRITTEN)).is_err() {
+    if listed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
+        return vec![format!("{INDEX}, which may not be read")];
+    }
+    if listed.is_ok() && disk.is_absent(&folder.join(WRITTEN)) {
         return Vec::new();
     }
-    let differs = |path: &Path, served: &[u8]| disk.read(path).is_ok_and(|own| with_plain_line_ends(&own) != with_plain_line_ends(served));
+    let differs = |path: &Path, served: &[u8]| match disk.read(path) {
+        Ok(own) => with_plain_line_ends(&own) != with_plain_line_ends(served),
+        Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
+    };
     let edited = files.iter().filter(|(path, served)| !unedited.contains(*path) && differs(&folder.join(path), served));
     let listed = String::from_utf8(listed.unwrap_or_default()).unwrap_or_default();
     let entries: BTreeMap<String, IndexEntry> = toml::from_str(::config::strip_bom(&listed)).unwrap_or_default();

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 /// The modules of a crate, from the top. Each imports only from those after it.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("node/src/", &["cli", "lifecycle", "admin", "node", "documents", "objects", "inputs"]),
+    ("node/src/", &["cli", "lifecycle", "admin", "node", "documents", "objects", "backup_report", "inputs"]),
     (
         "node/data_plane/src/",
         &[

@@ -79,7 +79,15 @@ impl Reader<'_> {
     /// Returns the files that an `include` names. In a copy of nginx's directory, a path in `/etc/nginx` refers to the copied file.
     fn find(&self, written: &Path) -> Option<Vec<(PathBuf, String)>> {
         let copy = if self.sections.is_empty() { written.strip_prefix("/etc/nginx").ok() } else { None };
-        copy.into_iter().chain([written]).find_map(|name| self.files_of(&self.folder.join(name)))
+        for path in copy.into_iter().chain([written]).map(|name| self.folder.join(name)) {
+            let files = self.files_of(&path);
+            // The file of this machine must not take the place of a copy that may not be read.
+            let is_denied = || self.source.read(&path).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied);
+            if files.is_some() || copy.is_some() && is_denied() {
+                return files;
+            }
+        }
+        None
     }
 
     /// Returns the path and text of each file that matches `path`. Returns `None` if the file, or the directory of a pattern, is missing.

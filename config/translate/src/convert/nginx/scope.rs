@@ -29,7 +29,9 @@ impl<'a> Block<'a> {
             match treatment(directive.name(), &directive.args, kind) {
                 // Modules are loaded there, and their directives are not known.
                 _ if directive.name() == "include" && kind == 'm' && directive.arg(0).contains("modules") => {}
-                _ if directive.name() == "include" => ledger.close(origin, &format!("`{}` is missing", directive.arg(0))),
+                _ if directive.name() == "include" => {
+                    ledger.close(origin, &format!("`{}` is missing, or cannot be read", directive.arg(0)))
+                }
                 Treatment::Converted => {
                     block.in_order.push(directive);
                     block.by_name.entry(directive.name()).or_default().push(directive);

@@ -33,7 +33,7 @@ impl SavedKeys {
 
     /// Returns an issuer's saved JWKS and its age. `None` if the file is missing, damaged, too old, or for another URL.
     pub(super) fn read(file: &Path, address: &str, read: ReadFile<'_>, wall: SystemTime) -> Option<(Vec<u8>, Duration)> {
-        let saved: Self = serde_json::from_slice(&read(file).ok()?).ok()?;
+        let saved: Self = serde_json::from_slice(&crate::telemetry::log::saved_copy(file, read(file))?).ok()?;
         let now = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         // A clock that was set back must not keep keys for longer.
         let age = Duration::from_secs(now.abs_diff(saved.fetched_at));

@@ -72,7 +72,11 @@ impl FileSearch {
             })
         };
         let with_ending = |ending: &str| open(&format!("{name}{ending}")).map(|file| Found::File(file, ending.into()));
-        let with_endings = |error| folder.endings.iter().find_map(|ending| with_ending(ending).ok()).ok_or(error);
+        let is_there = |found: &io::Result<Found>| found.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::PermissionDenied);
+        let with_endings = |error: io::Error| match error.kind() {
+            ErrorKind::PermissionDenied => Err(error),
+            _ => folder.endings.iter().map(|ending| with_ending(ending)).find(is_there).unwrap_or(Err(error)),
+        };
         let found = match (!self.path.ends_with('/')).then(|| with_ending("").or_else(with_endings)) {
             Some(Err(error)) if error.kind() == ErrorKind::IsADirectory => index(),
             None => index(),
@@ -144,9 +148,9 @@ fn digest(file: &dyn DiskFile, stamp: &FileStamp) -> io::Result<u64> {
 }
 
 fn refusal(error: io::Error) -> FileRefusal {
-    use ErrorKind::{InvalidFilename, IsADirectory, NotADirectory, NotFound, PermissionDenied};
+    use ErrorKind::{InvalidFilename, IsADirectory, NotADirectory, NotFound};
     match error.kind() {
-        NotFound | IsADirectory | NotADirectory | InvalidFilename | PermissionDenied => FileRefusal::Missing,
+        NotFound | IsADirectory | NotADirectory | InvalidFilename => FileRefusal::Missing,
         _ => FileRefusal::Unreadable,
     }
 }

@@ -48,6 +48,8 @@ kinds! {
     KeysStale "keys_stale" Problem 0 "nodes that are cut off and answer valid API keys with 503" "members";
     ClockWrong "clock_wrong" Problem 0 "nodes whose clock is wrong" "members";
     DiskFailing "disk_failing" Problem 0 "nodes that cannot write to their disk" "events";
+    StateLost "state_lost" Problem 0 "nodes that have lost what their last backup has" "error E6019";
+    BackupFailing "backup_failing" Problem 0 "nodes whose backup has failed or is overdue" "error E6019";
     NodeOverloaded "node_overloaded" Problem 0 "nodes that are overloaded and refuse requests" "events --kind node";
     OutOfDescriptors "out_of_descriptors" Problem 0 "nodes that are out of file descriptors" "events";
     ListenerFull "listener_full" Problem 0 "listeners that refuse connections" "members";
@@ -83,6 +85,7 @@ kinds! {
     QueueFull "queue_full" Problem 0 "queues that are nearly full" "queues";
     TelemetryLost "telemetry_lost" Problem 0 "logs or traces that are lost" "events --kind node";
     NodeChanging "node_changing" Note 0 "nodes that are starting or leaving" "members";
+    RecordsInMemory "records_in_memory" Note 0 "nodes that keep clients and API keys only while they run" "keys list";
     NodeOlder "node_older" Note 0 "nodes whose release is too old to report problems" "members";
     ClockDiffers "clock_differs" Note 0 "nodes whose clock is a little off" "members";
     ConfigurationDiffers "configuration_differs" Note 0 "nodes that serve another configuration" "members";

@@ -1,0 +1,49 @@
+//! Reads which node a configuration file describes, for the commands that work on its `state_dir`. They need none of its other secrets,
+//! certificates and variables.
+
+use super::{cluster, first, node, single};
+use crate::{ConfigProblem, ConfigSource, Secret, file::ConfigReader, loader::FileLoader, sections::FileRole};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+#[derive(Debug)]
+pub struct NodeIdentity {
+    pub name: Arc<str>,
+    pub region: Arc<str>,
+    pub state_dir: Option<PathBuf>,
+    pub cluster: Option<OwnCluster>,
+}
+
+#[derive(Debug)]
+pub struct OwnCluster {
+    pub name: Arc<str>,
+    pub has_external_certificates: bool,
+    /// `[cluster] authority`, if it was asked for.
+    pub authority: Option<Secret>,
+}
+
+pub fn node_identity(path: &Path, with_authority: bool, source: &dyn ConfigSource) -> Result<NodeIdentity, Vec<ConfigProblem>> {
+    let mut r = ConfigReader::new(source);
+    match read(path, with_authority, &mut r) {
+        Some(identity) if r.problems.errors() == 0 => Ok(identity),
+        _ => Err(r.problems.into_problems(&r.texts)),
+    }
+}
+
+fn read(path: &Path, with_authority: bool, r: &mut ConfigReader<'_>) -> Option<NodeIdentity> {
+    let content = r.source().read(path);
+    let mut files = FileLoader::new(r, FileRole::Identity { with_authority }).load(path, content);
+    let at = files.roots.first()?.meta.at;
+    let node = single(files.roots.iter_mut().filter_map(|root| root.node.take()).collect(), "[node]", at, r).value;
+    let cluster = match first(files.roots.iter_mut().filter_map(|root| root.cluster.take()).collect(), "[cluster]", r) {
+        Some(table) => {
+            cluster::check_names(&node, r);
+            let authority = table.value.authority.map(|authority| authority.value);
+            Some(OwnCluster { name: table.value.name?.value.0, has_external_certificates: files.has_cluster_tls, authority })
+        }
+        None => None,
+    };
+    Some(NodeIdentity { state_dir: node::state_dir(&node, r), name: node.name.value.text, region: node.region.value.text, cluster })
+}

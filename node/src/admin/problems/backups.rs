@@ -1,0 +1,42 @@
+//! The problems of a node's backups, and of records that have neither a lasting disk nor a backup.
+
+use crate::{
+    backup_report::{self, BackupReport},
+    node::Node,
+};
+use cluster::{lock, offload};
+use data_plane::telemetry::problems::{FoundProblems, ProblemKind};
+use std::time::Duration;
+
+const READ_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Follows the report of `shoal backup`. The list of problems does not read it itself, so that it never waits for a disk.
+pub(super) async fn keep_reading(node: &Node) {
+    while let Some(folder) = node.state_dir.clone() {
+        let disk = node.world.disk();
+        let read = offload(&*node.world, move || BackupReport::read(&*disk, &folder)).await;
+        *lock(&node.backup_report) = read.unwrap_or_else(|error| {
+            let failure = format!("{} in the state_dir cannot be read: {error}", backup_report::FILE);
+            Some(BackupReport { failure: Some(failure), ..BackupReport::default() })
+        });
+        tokio::time::sleep(READ_INTERVAL).await;
+    }
+}
+
+pub(super) fn report(node: &Node, name: &str, found: &mut FoundProblems) {
+    let report = lock(&node.backup_report).clone().unwrap_or_default();
+    if let Some((kind, cause)) = report.problem(node.world.wall_time()) {
+        found.add(kind, name, cause);
+    }
+    let has_backups = report.is_scheduled && report.made.is_some();
+    let cause = match node.state_dir {
+        None => "it has no `state_dir` in [node]",
+        Some(_) if node.is_state_temporary && !has_backups => {
+            "they are lost if all pods end at once; set `persistence.enabled` or `backup.claim` in the chart"
+        }
+        Some(_) => return,
+    };
+    if node.records.keys.has_clients() {
+        found.add(ProblemKind::RecordsInMemory, name, cause);
+    }
+}

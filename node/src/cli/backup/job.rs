@@ -1,0 +1,184 @@
+//! Makes one backup, and removes the oldest.
+
+use super::{
+    BackupArgs, BackupSummary, STREAM, contents,
+    folder::{self, BackupFolder},
+    refused,
+};
+use crate::cli::{
+    CliContext, CliError, OutputFormat, Terminal, backup_files,
+    configured_node::{ConfiguredNode, retry_while_in_use},
+};
+use ::cluster::store::{Backup, BackupLabel};
+use config::Secret;
+use data_plane::{membership::cluster_node::needs_records, queues, records::clients::format_date, usage};
+use serde_json::json;
+use std::{io, path::Path, time::SystemTime};
+
+pub(super) struct BackupJob<'a> {
+    pub(super) args: &'a BackupArgs,
+    pub(super) to: &'a Path,
+    pub(super) here: ConfiguredNode,
+    pub(super) passphrase: Secret,
+    pub(super) context: &'a CliContext,
+}
+
+pub(super) enum BackupFailure {
+    /// The node has not started yet, or waits for the records of its cluster.
+    NoState(CliError),
+    /// The state lacks something that the last backup has.
+    Loss(CliError),
+    Other(CliError),
+}
+
+impl BackupFailure {
+    pub(super) fn into_error(self) -> CliError {
+        let (Self::NoState(error) | Self::Loss(error) | Self::Other(error)) = self;
+        error
+    }
+
+    pub(super) fn text(&self) -> String {
+        let (Self::NoState(error) | Self::Loss(error) | Self::Other(error)) = self;
+        error.help.as_ref().map_or_else(|| error.message.clone(), |help| format!("{}; {help}", error.message))
+    }
+}
+
+impl From<CliError> for BackupFailure {
+    fn from(error: CliError) -> Self {
+        Self::Other(error)
+    }
+}
+
+impl BackupJob<'_> {
+    /// The node whose backups `--every` and `--keep` count; `None` for all.
+    pub(super) fn own_name(&self) -> Option<&str> {
+        (!self.args.any_node).then_some(&*self.here.node.name)
+    }
+
+    /// Reads the directory of the backups. `None` if the backup goes to a file or to standard output.
+    pub(super) fn folder(&self) -> Result<Option<BackupFolder>, CliError> {
+        let flag = self.args.keep.and(Some("--keep")).or(self.args.every.and(Some("--every")));
+        match (BackupFolder::read(&*self.context.world.disk(), self.to)?, flag) {
+            (None, Some(flag)) => Err(refused(format!("{} is not a directory, which {flag} needs; create it first", self.to.display()))),
+            (folder, _) => Ok(folder),
+        }
+    }
+
+    /// Fails if the state has lost something since the last backup.
+    pub(super) fn compare(&self) -> Result<(), BackupFailure> {
+        self.require_no_loss(self.folder()?.as_ref(), &self.read_state()?)
+    }
+
+    /// Returns the time of the backup.
+    pub(super) fn make(&self, terminal: &mut Terminal<'_>) -> Result<SystemTime, BackupFailure> {
+        // Before the state, so that no backup in it is newer than that.
+        let folder = self.folder()?;
+        let mut backup = self.read_state()?;
+        let made = self.context.world.wall_time();
+        let node = &self.here.node;
+        let cluster = node.cluster.as_ref().map(|cluster| cluster.name.clone());
+        let label = BackupLabel { cluster, region: node.region.clone(), node: node.name.clone(), made: format_date(made) };
+        let file = if folder.is_some() { self.to.join(folder::file_name(&label)) } else { self.to.into() };
+        if let Err(failure) = self.require_no_loss(folder.as_ref(), &backup) {
+            if let Some(folder) = &folder
+                && let Err(error) = self.set_aside(&backup, label, (folder, &file), terminal)
+            {
+                write!(terminal.err, "{error}").map_err(CliError::from)?;
+            }
+            return Err(failure);
+        }
+        self.add_files(&mut backup)?;
+        let bytes = self.write(&backup, label.clone(), &file, terminal)?;
+        self.print(&backup, &BackupSummary::new(&file, bytes, label, &backup), terminal)?;
+        if let (Some(keep), Some(folder)) = (self.args.keep, folder) {
+            let others = folder.newest_first(self.own_name()).filter(|other| other.path != file);
+            others.skip(usize::from(keep) - 1).try_for_each(|old| self.remove(&old.path))?;
+        }
+        Ok(made)
+    }
+
+    /// Saves a state that must not become the latest backup, because it may have keys that were created after its loss.
+    fn set_aside(
+        &self,
+        backup: &Backup,
+        label: BackupLabel,
+        (folder, file): (&BackupFolder, &Path),
+        terminal: &mut Terminal<'_>,
+    ) -> Result<(), CliError> {
+        let file = file.with_extension(folder::INCOMPLETE);
+        self.write(backup, label, &file, terminal)?;
+        writeln!(terminal.err, "the state is saved apart, in {}", file.display())?;
+        folder.incomplete(self.own_name()).filter(|old| old.path != file).try_for_each(|old| self.remove(&old.path))
+    }
+
+    fn read_state(&self) -> Result<Backup, BackupFailure> {
+        let Self { here, context, .. } = self;
+        let backup = retry_while_in_use(|| Backup::read_from(context.world.disk(), &here.folder))?;
+        if backup.is_empty() {
+            return Err(BackupFailure::NoState(refused(format!("there is no state of a node in {}", here.folder.display()))));
+        }
+        if backup.lacks_records()
+            && context.files(&here.file).load_without_secrets(&*context.world).gateway.as_ref().is_none_or(needs_records)
+        {
+            return Err(BackupFailure::NoState(CliError {
+                help: Some("back up a node that is ready; `shoal status` says what this one waits for".into()),
+                ..refused(format!("the node in {} does not have the clients and API keys of its cluster yet", here.folder.display()))
+            }));
+        }
+        Ok(backup)
+    }
+
+    fn add_files(&self, backup: &mut Backup) -> Result<(), CliError> {
+        let Self { args, here, context, .. } = self;
+        let room = backup.room();
+        // The books come before the messages, so that they know of none that the backup lacks.
+        let folders = [(!args.no_usage, usage::FOLDER, 1), (args.queues, queues::BOOKS_FOLDER, 1), (args.queues, queues::FOLDER, 2)];
+        for (_, folder, rounds) in folders.into_iter().filter(|(is_wanted, ..)| *is_wanted) {
+            backup_files::copy(&*context.world.disk(), (&here.folder, folder), rounds, room, &mut backup.files).map_err(|error| {
+                CliError {
+                    help: (error.kind() == io::ErrorKind::FileTooLarge).then(|| {
+                        "a backup has at most 1 GiB; leave out --queues or add --no-usage, and copy that directory by other means".into()
+                    }),
+                    ..refused(format!("{} cannot be put into the backup: {error}", here.folder.join(folder).display()))
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the number of bytes written.
+    fn write(&self, backup: &Backup, label: BackupLabel, file: &Path, terminal: &mut Terminal<'_>) -> Result<usize, CliError> {
+        let random = crate::cli::cluster::random_key()?;
+        let content = backup.encrypt(label, &self.passphrase, std::array::from_fn(|at| random.bits()[at]))?;
+        let written = if file == Path::new(STREAM) {
+            terminal.out.write_all(&content).and_then(|()| terminal.out.flush())
+        } else {
+            self.context.world.disk().replace_secret(file, &content)
+        };
+        written.map_err(|error| refused(format!("{} cannot be written: {error}", file.display())))?;
+        Ok(content.len())
+    }
+
+    fn remove(&self, file: &Path) -> Result<(), CliError> {
+        let removed = self.context.world.disk().remove(file).or_else(::cluster::unless_missing);
+        removed.map_err(|error| refused(format!("{} cannot be removed: {error}", file.display())))
+    }
+
+    fn print(&self, backup: &Backup, summary: &BackupSummary, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
+        match self.args.output {
+            _ if summary.file == STREAM => {}
+            OutputFormat::Json => writeln!(terminal.out, "{:#}", json!(summary))?,
+            OutputFormat::Text => writeln!(terminal.out, "{}", summary.file)?,
+        }
+        writeln!(terminal.err, "{} records and the state of this node, in {} bytes", backup.len(), summary.bytes)?;
+        write!(terminal.err, "{}", contents(backup))?;
+        let node = &self.here.node;
+        if node.cluster.as_ref().is_some_and(|cluster| !cluster.has_external_certificates) && !backup.can_restore_region(&node.region) {
+            writeln!(
+                terminal.err,
+                "this node cannot sign certificates: to recover a region whose nodes are all lost, you need a backup of a node that can"
+            )?;
+        }
+        Ok(())
+    }
+}

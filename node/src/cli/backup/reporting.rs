@@ -1,0 +1,85 @@
+//! Leaves the result of a backup in the node's `state_dir`, from where it reaches `shoal status`.
+
+use super::{BackupArgs, STREAM, job::BackupFailure, refused};
+use crate::{
+    backup_report::{self, BackupReport},
+    cli::{CliContext, CliError, Exit, Terminal, configured_node::ConfiguredNode},
+};
+use std::{
+    path::{Path, PathBuf},
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+pub(super) struct Reporter<'a> {
+    /// `None` if the result is reported nowhere.
+    state_dir: Option<PathBuf>,
+    /// The report of this command before it has a result.
+    blank: BackupReport,
+    context: &'a CliContext,
+}
+
+impl<'a> Reporter<'a> {
+    /// `here` is `None` if the configuration cannot be read, which is reported too if the environment names the `state_dir`.
+    pub(super) fn new(args: &BackupArgs, to: &Path, here: Option<&ConfiguredNode>, context: &'a CliContext) -> Self {
+        let of_environment = || context.environment.get(config::STATE_DIR_VARIABLE).map(PathBuf::from);
+        let every_s = args.every.or(args.expect_every).map(|every| every.as_secs());
+        let is_scheduled = every_s.is_some() || args.keep.is_some();
+        let is_reported = is_scheduled || to != Path::new(STREAM);
+        let state_dir = if is_reported { here.map(|here| here.folder.clone()).or_else(of_environment) } else { None };
+        let to = std::path::absolute(to).unwrap_or_else(|_| to.into());
+        let blank = BackupReport { to, is_scheduled, every_s, since: seconds(context.world.wall_time()), ..BackupReport::default() };
+        Self { state_dir, blank, context }
+    }
+
+    /// Without a result, it only says that backups are expected.
+    pub(super) fn record(&self, result: Option<&Result<SystemTime, BackupFailure>>, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
+        let disk = self.context.world.disk();
+        let Some(folder) = self.state_dir.as_ref().filter(|folder| !disk.is_absent(folder)) else { return Ok(()) };
+        disk.keep_owner_of(folder);
+        // A damaged report is replaced.
+        let before = BackupReport::read(&*disk, folder).unwrap_or_default();
+        if let Some(report) = next_report(before.clone(), &self.blank, result).filter(|report| before.as_ref() != Some(report))
+            && let Err(error) = report.write(&*disk, folder)
+        {
+            writeln!(terminal.err, "`shoal status` will not know of this backup, because {} cannot be written: {error}", folder.display())?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns `None` if the result is not reported: an operator who makes a single backup sees its failure, and must not hide another's.
+fn next_report(
+    before: Option<BackupReport>,
+    blank: &BackupReport,
+    result: Option<&Result<SystemTime, BackupFailure>>,
+) -> Option<BackupReport> {
+    let has_failed = matches!(result, Some(Err(BackupFailure::NoState(_) | BackupFailure::Other(_))));
+    let report = match before {
+        Some(before) if before.to == blank.to => {
+            BackupReport { is_scheduled: before.is_scheduled || blank.is_scheduled, every_s: blank.every_s.or(before.every_s), ..before }
+        }
+        Some(before) if before.every_s.is_some() && blank.every_s.is_none() => return None,
+        _ if blank.is_scheduled => blank.clone(),
+        Some(before) if before.is_scheduled || before.loss.is_some() => return None,
+        _ if has_failed => return None,
+        _ => blank.clone(),
+    };
+    Some(match result {
+        None => report,
+        Some(Ok(made)) => BackupReport { made: Some(seconds(*made)), failure: None, loss: None, ..report },
+        Some(Err(loss @ BackupFailure::Loss(_))) => BackupReport { loss: Some(loss.text()), ..report },
+        Some(Err(failure)) => BackupReport { failure: Some(failure.text()), ..report },
+    })
+}
+
+pub(super) fn forget(state_dir: &Path, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let file = state_dir.join(backup_report::FILE);
+    let removed = context.world.disk().remove(&file).or_else(::cluster::unless_missing);
+    removed.map_err(|error| refused(format!("{} cannot be removed: {error}", file.display())))?;
+    writeln!(terminal.err, "this node expects no backups any more; the existing ones stay")?;
+    Ok(Exit::Ok)
+}
+
+fn seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}

@@ -6,10 +6,12 @@ RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev o
     && rustup component add llvm-tools
 WORKDIR /src
 COPY . .
-RUN deploy/build.sh
+RUN deploy/build.sh && mkdir /state
 
 FROM gcr.io/distroless/cc-debian13:nonroot
 COPY --from=build /src/target/optimised/shoal /usr/bin/shoal
+# A new volume that is mounted here gets this owner.
+COPY --from=build --chown=65532:65532 /state /var/lib/shoal
 # The uid and gid of the image's `nonroot`, as numbers, so that `runAsNonRoot` can be checked before the start.
 USER 65532:65532
 WORKDIR /etc/shoal

@@ -20,6 +20,9 @@ from pathlib import Path
 USER = 65532
 """The number of `nonroot` in distroless images."""
 
+STATE = "var/lib/shoal"
+"""A new volume that is mounted here gets the owner of this folder."""
+
 CONFIG = {
     "User": f"{USER}:{USER}",
     "ExposedPorts": {"8080/tcp": {}, "8443/tcp": {}},
@@ -79,12 +82,13 @@ def files(program: Path) -> dict[str, tuple[bytes, int]]:
 
 def layer(content: dict[str, tuple[bytes, int]], made: int) -> bytes:
     # `shoal run` needs the folder, and what is mounted there covers it.
-    folders = {"etc/shoal"} | {str(parent) for path in content for parent in Path(path).parents if str(parent) != "."}
+    folders = {"etc/shoal", STATE} | {str(parent) for path in content for parent in Path(path).parents if str(parent) != "."}
     written = io.BytesIO()
     with tarfile.open(fileobj=written, mode="w", format=tarfile.GNU_FORMAT) as archive:
         for path in sorted(folders | {str(parent) for parent in Path("etc/shoal").parents if str(parent) != "."}):
             entry = tarfile.TarInfo(path)
             entry.type, entry.mode, entry.mtime = tarfile.DIRTYPE, 0o755, made
+            entry.uid = entry.gid = USER if path == STATE else 0
             archive.addfile(entry)
         for path, (data, mode) in sorted(content.items()):
             entry = tarfile.TarInfo(path)

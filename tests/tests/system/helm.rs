@@ -1,5 +1,7 @@
 //! The Helm chart, installed by `helm` in a real API server. A stand-in for the kubelet runs the pods.
 
+mod state;
+
 use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Caller, Origin, ask,
@@ -286,65 +288,6 @@ async fn a_release_is_a_region_whose_pods_come_and_go_unnoticed() {
     printed(&place.helm(&format!("install shoal CHART --namespace us --set region=us,join={{{address}:7900}},{QUICK}")).await);
     let others = place.until_ready("us", 2).await;
     place.until_together(&[("shop", &fourth), ("us", &others)]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn clients_outlive_all_pods_that_have_volumes() {
-    let place = Place::new().await;
-    let install = format!("install shoal CHART --namespace shop --create-namespace --set region=eu,persistence.enabled=true,{QUICK}");
-    printed(&place.helm(&install).await);
-    let pods = place.until_ready("shop", 2).await;
-    place.until_together(&[("shop", &pods)]).await;
-    let client = place.order("shop", pods["shoal-0"], "POST /v1/clients", r#"{"name":"acme"}"#).await;
-    assert_eq!(client["name"], "acme", "{client}");
-
-    // kubectl waits for a name to go, and may miss the moment before a new pod has the same name.
-    place.kubectl("delete pod --all --namespace shop --wait=false", "").await;
-    let new = place.until_ready("shop", 2).await;
-    assert!(new.iter().all(|(name, address)| pods[name] != *address), "{new:?} are the old pods");
-    let client = place.order("shop", new["shoal-0"], "GET /v1/clients/acme", "").await;
-    assert_eq!(client["name"], "acme", "{client}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[expect(clippy::print_stdout, reason = "the manual has this time")]
-async fn a_key_works_again_after_the_namespace_was_deleted_and_restored_from_its_backup() {
-    let place = Place::new().await;
-    let file = place.folder.path().join("shop.toml");
-    let routes = "[auth.keys]\ntype = \"api_key\"\n[[route]]\nmatch = \"/hello\"\nauth = \"keys\"\nrespond = { status = 204 }\n";
-    std::fs::write(&file, routes).expect("a file");
-    // The kubelet of the tests keeps the folder of a claim, as a volume with the policy `Retain` does.
-    let install = async |more: &str| {
-        place.kubectl("create namespace shop", "").await;
-        place.kubectl("create secret generic backup --namespace shop --from-literal=passphrase=seven-quiet-herons", "").await;
-        let values = format!("region=eu,backup.claim=backups,backup.passphraseSecret=backup,backup.keep=2,{more},{QUICK}");
-        printed(&place.helm(&format!("install shoal CHART --namespace shop --set {values} --set-file config={}", file.display())).await);
-        place.until_ready("shop", 2).await
-    };
-    let pods = install("backup.every=3s").await;
-    place.until_together(&[("shop", &pods)]).await;
-    let pod = *pods.values().next().expect("a pod");
-    place.order("shop", pod, "POST /v1/clients", r#"{"name":"acme"}"#).await;
-    let made = place.order("shop", pod, "POST /v1/apikeys", r#"{"client":"acme"}"#).await;
-    let key = made["key"].as_str().unwrap_or_else(|| panic!("no key: {made}"));
-    let backups = || place.kubelet.logs().matches("/var/backups/shoal/shoal-").count();
-    let before = backups();
-    // Each pod may be making one that lacks the key.
-    let later = async {
-        while backups() < before + 3 {
-            sleep(LOOK).await;
-        }
-    };
-    assert!(timeout(PATIENCE, later).await.is_ok(), "no backups are made:\n{}", place.kubelet.logs());
-    place.kubectl("delete namespace shop", "").await;
-
-    let begun = std::time::Instant::now();
-    for pod in install("restore.file=latest").await.values() {
-        let asked =
-            async |key: &str| ask(SocketAddr::new(*pod, 8080), request("GET /hello", &[&format!("x-api-key: {key}")], "")).await.status;
-        assert_eq!((asked(key).await, asked("wrong").await), (204, 401), "{}", place.kubelet.logs());
-    }
-    println!("from `helm install` to the first request with the key: {:?}", begun.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,6 +8,8 @@ env:
     value: /etc/shoal/node/shoal.toml
   - name: SHOAL_STATE_DIR
     value: /var/lib/shoal
+  - name: SHOAL_STATE_IS_TEMPORARY
+    value: {{ not .Values.persistence.enabled | quote }}
   # Also for `kubectl exec … -- shoal members`.
   - name: SHOAL_TOKEN
     valueFrom: {secretKeyRef: {name: {{ $name }}-admin, key: token}}

@@ -15,6 +15,19 @@
 {{- if (.Values.documents).enabled }}yes{{ end -}}
 {{- end }}
 
+{{- /* Not empty if pods with and without volumes run side by side, so that the new ones get the API keys. By default that is so while the
+Deployment exists, and no pod with a volume is ready. */}}
+{{- define "shoal.isHandingOver" -}}
+{{- if kindIs "bool" .Values.persistence.handover }}
+{{- if .Values.persistence.handover }}yes{{ end }}
+{{- else if and .Values.persistence.enabled .Release.IsUpgrade }}
+{{- $name := include "shoal.fullname" . }}
+{{- if not (dig "status" "readyReplicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) }}
+{{- if lookup "apps/v1" "Deployment" .Release.Namespace $name }}yes{{ end }}
+{{- end }}
+{{- end -}}
+{{- end }}
+
 {{- /* Values that are right one by one, and wrong together. */}}
 {{- define "shoal.mistakes" -}}
 {{- if and (regexMatch `(?m)^[^#\n]*(k8s://|kind *= *"kubernetes")` .Values.config) (not .Values.endpointNamespaces) }}
@@ -45,6 +58,9 @@
 {{- end }}
 {{- if and (include "shoal.diskQueues" .) (not .Values.persistence.enabled) }}
 {{- fail (printf "config has queues on disk (%s), whose messages would be lost with their pod although callers got 202: add --set persistence.enabled=true,persistence.size=5Gi (more than the `size` of all queues, 1GiB each by default), or give them the `type` of a broker" (include "shoal.diskQueues" .)) }}
+{{- end }}
+{{- if and (include "shoal.diskQueues" .) (include "shoal.isHandingOver" .) }}
+{{- fail "the pods without volumes stay until the new ones have their API keys, and would lose the messages of queues on disk: add the queues in a second upgrade, or give up the keys with --set persistence.handover=false" }}
 {{- end }}
 {{- if and .Values.tls.redirect (not .Values.tls.secretName) }}
 {{- fail "tls.redirect needs a port for https: name the certificate's Secret in tls.secretName" }}

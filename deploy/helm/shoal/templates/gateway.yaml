@@ -1,4 +1,14 @@
 {{- include "shoal.mistakes" . }}
+{{- include "shoal.pods" . }}
+{{- if include "shoal.isHandingOver" . }}
+{{- $other := deepCopy .Values }}
+{{- $_ := set $other.persistence "enabled" (not .Values.persistence.enabled) }}
+---
+{{- include "shoal.pods" (dict "Values" $other "Release" .Release "Chart" .Chart "Capabilities" .Capabilities) }}
+{{- end }}
+
+{{- /* The StatefulSet with volumes, or the Deployment without. */}}
+{{- define "shoal.pods" }}
 {{- $name := include "shoal.fullname" . }}
 {{- $stateful := .Values.persistence.enabled }}
 apiVersion: apps/v1
@@ -94,7 +104,7 @@ spec:
         {{- if (.Values.backup).claim }}
         {{- $flags := list "backup" "--to=/var/backups/shoal" (printf "--every=%s" .Values.backup.every) (printf "--keep=%d" (int .Values.backup.keep)) }}
         {{- if not $stateful }}{{ $flags = append $flags "--any-node" }}{{ end }}
-        {{- if .Values.backup.queues }}{{ $flags = append $flags "--queues" }}{{ end }}
+        {{- if and $stateful .Values.backup.queues }}{{ $flags = append $flags "--queues" }}{{ end }}
         {{- include "shoal.backupContainer" (list . $flags) | nindent 8 }}
         {{- end }}
         {{- with .Values.extraContainers }}
@@ -160,3 +170,4 @@ spec:
           requests:
             storage: {{ .Values.persistence.size }}
   {{- end }}
+{{- end }}

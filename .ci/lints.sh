@@ -30,6 +30,20 @@ one_crypto_provider() {
     fi
 }
 
+deny() {
+    from_conda cargo-deny cargo-deny=0.19
+    "$target/cargo-deny/bin/cargo-deny" --locked check --hide-inclusion-graph "$@"
+}
+
+dependencies() {
+    deny --allow duplicate licenses bans sources
+}
+
+# It fetches RustSec's database, which changes without a commit, so the nightly workflow runs it apart.
+advisories() {
+    deny advisories
+}
+
 # `--all-targets` leaves out the targets with `test = false`.
 lints() {
     cargo clippy --locked --workspace --all-targets "$@" -- -D warnings
@@ -58,8 +72,8 @@ python_checks() {
         case " $(echo $unchecked) " in *" $(basename "$script" .py) "*) ;; *) new+=("$script") ;; esac
     done
     "$venv/bin/ruff" check --isolated "${new[@]}"
-    # Scripts that are not checked stay so when a new one imports them. Those in these six folders are tests.
-    printf '%s\n' "${new[@]}" | grep -v -e ^tests/applications/ -e ^tests/frameworks/ -e ^tests/impact/ -e ^tests/issuers/ -e ^tests/models/ -e ^tests/nginx/ |
+    # Scripts that are not checked stay so when a new one imports them. Those in these folders are tests.
+    printf '%s\n' "${new[@]}" | grep -v -e ^tests/applications/ -e ^tests/frameworks/ -e ^tests/impact/ -e ^tests/installed/ -e ^tests/issuers/ -e ^tests/models/ -e ^tests/nginx/ |
         xargs "$venv/bin/mypy" --strict --follow-imports=silent
 }
 

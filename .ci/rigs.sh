@@ -94,3 +94,33 @@ network_tools() {
     "${as[@]}" apt-get update -qq
     DEBIAN_FRONTEND=noninteractive "${as[@]}" apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
 }
+
+# The package under systemd in a fresh Debian, and the image, with the manual's commands. Containers take root.
+installed() {
+    local as=() release="$target/installed" program PATH="$PATH:/usr/sbin"
+    [ "$(id -u)" -eq 0 ] || as=(sudo -n)
+    network_tools
+    if ! command -v debootstrap >/dev/null || ! command -v systemd-nspawn >/dev/null; then
+        "${as[@]}" apt-get update -qq
+        "${as[@]}" apt-get install -y -qq --no-install-recommends debootstrap debian-archive-keyring systemd-container >/dev/null
+    fi
+    rm -rf "$release"
+    mkdir -p "$release/programs"
+    for program in shoal shoal-sim; do
+        strip -o "$release/programs/$program" "$built/$program"
+    done
+    deploy/release.sh --from "$release/programs" --quick "$release" >/dev/null
+    mkdir "$release/previous"
+    git archive 6362f68b deploy | tar --extract --directory "$release/previous"
+    strip -o "$release/previous/shoal" "$target/released-6362f68b/shoal"
+    "${as[@]}" "$(command -v python3)" -B tests/installed/journey.py "$release" "$@"
+}
+
+# Each landing plays these tests with the distribution's Redis.
+redis_failovers() {
+    local name
+    for name in redis valkey; do
+        from_conda "$name" "$name-server"
+        SHOAL_REDIS_SERVER="$target/$name/bin/$name-server" cargo test --locked --workspace --test system -- --nocapture system::redis_failovers::
+    done
+}

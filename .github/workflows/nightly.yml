@@ -23,6 +23,16 @@ jobs:
       # Tests run pods in bubblewrap, which needs user namespaces; Ubuntu 24.04 restricts them.
       - run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       - run: bash .ci/run all
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+      - run: bash .ci/run advisories
   macos:
     runs-on: macos-15
     timeout-minutes: 45

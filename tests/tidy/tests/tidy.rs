@@ -141,6 +141,7 @@ const TOP_LEVEL: &[&str] = &[
     "Cargo.toml",
     "LICENSE",
     "README.md",
+    "SECURITY.md",
     "actors",
     "bench",
     "clippy.toml",

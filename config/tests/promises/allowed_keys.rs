@@ -43,6 +43,7 @@ const PLAIN_KEYS: &str = "
     queue.*.entity queue.*.tls.server_name queue.*.user queue.*.virtual_host
     redis.credentials.audience redis.credentials.client_id redis.credentials.name redis.credentials.parameters.*
     redis.credentials.resource redis.credentials.scopes redis.credentials.tenant redis.credentials.user redis.prefix redis.user
+    redis.sentinel redis.sentinel_user
     route.[].allow route.[].api route.[].auth route.[].auth.all route.[].auth.any route.[].auth.optional route.[].claims.*
     route.[].claims.*.any route.[].claims.*.is route.[].claims.*.is.any route.[].cors.expose route.[].cors.headers
     route.[].cors.origins route.[].deny route.[].headers.* route.[].headers.*.regex route.[].id route.[].limit route.[].listen

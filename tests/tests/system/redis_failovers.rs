@@ -102,7 +102,7 @@ impl Writer {
                 pace.tick().await;
                 let body = format!("<{number}>");
                 let Some(confirmed) = confirmed.upgrade() else { break };
-                if ask(gateway, request("POST /orders", &[], &body)).await.status == 202 {
+                if ask(gateway, request("POST /orders", &[&format!("content-length: {}", body.len())], &body)).await.status == 202 {
                     confirmed.lock().unwrap().push((body, Instant::now()));
                 }
             }

@@ -111,6 +111,8 @@ struct RedisConnection {
     misses: AtomicU32,
     /// Why this Redis connection was abandoned as failed. Unset while it is in use.
     failure: OnceLock<String>,
+    /// Why Redis has refused the last response that was to be stored.
+    refused_write: ArcSwapOption<String>,
     given_up: Notify,
 }
 
@@ -151,7 +153,8 @@ impl RedisStore {
     /// Why a Redis that is configured cannot be used, or why its failover would not be followed.
     pub(crate) fn outage(&self) -> Option<Arc<String>> {
         self.settings.load().as_ref()?;
-        if self.is_connected() { self.sentinel_failure.load_full() } else { self.last_failure.load_full() }
+        let Some(connection) = self.connection.load_full() else { return self.last_failure.load_full() };
+        self.sentinel_failure.load_full().or_else(|| connection.refused_write.load_full())
     }
 
     pub fn is_connected(&self) -> bool {

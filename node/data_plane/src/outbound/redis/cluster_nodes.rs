@@ -20,12 +20,12 @@ const ASK_PAUSE: Duration = Duration::from_millis(300);
 pub(super) struct ClusterNodes<'a> {
     sign_in: SignIn<'a>,
     dialer: RedisDialer<'a>,
-    known: Mutex<SlotMap>,
+    known: &'a Mutex<SlotMap>,
 }
 
 /// What one node says of its cluster.
 #[derive(Clone, PartialEq, Debug, Default)]
-struct SlotMap {
+pub(super) struct SlotMap {
     /// The primary that has the slot of shoal's keys.
     owner: Option<RedisServer>,
     /// Primaries and replicas by their ids.
@@ -33,8 +33,8 @@ struct SlotMap {
 }
 
 impl<'a> ClusterNodes<'a> {
-    pub(super) fn new(sign_in: SignIn<'a>, dialer: RedisDialer<'a>) -> Self {
-        Self { sign_in, dialer, known: Mutex::default() }
+    pub(super) fn new(sign_in: SignIn<'a>, dialer: RedisDialer<'a>, known: &'a Mutex<SlotMap>) -> Self {
+        Self { sign_in, dialer, known }
     }
 
     /// Learns the nodes from the server in use. Returns `false` if it is in no cluster, or does not tell.
@@ -42,7 +42,7 @@ impl<'a> ClusterNodes<'a> {
         let Ok(answer) = timeout(PROBE_TIMEOUT, self.ask(link, server)).await else { return true };
         let is_cluster = answer.is_ok();
         if !answer.as_ref().is_err_and(redis::RedisError::is_io_error) {
-            *lock(&self.known) = answer.unwrap_or_default();
+            *lock(self.known) = answer.unwrap_or_default();
         }
         is_cluster
     }
@@ -51,7 +51,7 @@ impl<'a> ClusterNodes<'a> {
     pub(super) async fn other_owner(&self, silent: &RedisTarget, is_in_use: bool) -> RedisServer {
         loop {
             sleep(ASK_PAUSE).await;
-            let known = lock(&self.known).clone();
+            let known = lock(self.known).clone();
             let is_other = |server: &RedisServer| *server != silent.server && !(is_in_use && known.owner.as_ref() == Some(server));
             let others: Vec<_> = known.nodes.values().filter(|server| is_other(server)).cloned().collect();
             if others.is_empty() {

@@ -53,6 +53,8 @@ impl RedisStore {
     pub(crate) async fn maintain_connection(&self, dialer: RedisDialer<'_>) {
         let mut tokens = None;
         let mut is_reported = false;
+        // What was learned from these addresses outlives other changes, because the named node may have died since.
+        let mut learned = None;
         loop {
             let Some(settings) = self.settings.load_full() else {
                 tokens = None;
@@ -64,7 +66,9 @@ impl RedisStore {
                 settings.credentials.as_ref().and_then(|credentials| TokenKeeper::of(credentials, tokens.as_ref(), dialer.world.now()));
             let sign_in = SignIn { settings: &settings, tokens: tokens.as_deref(), world: dialer.world };
             let sentinels = Sentinels::new(self, sign_in, dialer);
-            let connector = Connector { store: self, sign_in, dialer, sentinels, nodes: ClusterNodes::new(sign_in, dialer) };
+            learned.take_if(|(servers, _)| *servers != settings.servers);
+            let (_, slots) = learned.get_or_insert_with(|| (settings.servers.clone(), Default::default()));
+            let connector = Connector { store: self, sign_in, dialer, sentinels, nodes: ClusterNodes::new(sign_in, dialer, slots) };
             tokio::select! {
                 biased;
                 () = self.changed.notified() => self.connection.store(None),
@@ -155,6 +159,7 @@ impl Connector<'_> {
             link: link.commands.clone(),
             misses: AtomicU32::new(0),
             failure: OnceLock::new(),
+            refused_write: Default::default(),
             given_up: Notify::new(),
         });
         self.store.connection.store(Some(connection.clone()));

@@ -176,11 +176,17 @@ impl SharedKey {
         let mut script = SCRIPTS[1].prepare_invoke();
         let millis = time.as_millis().max(1) as u64;
         script.key(self.lock_key()).arg(lock).arg(next).arg(millis);
+        let has_responses = !items.is_empty();
         for (key, is_public, item) in items {
             script.key(self.response_key(key)).arg(u8::from(is_public)).arg(millis).arg(self.seal(key, &item));
         }
         // The connection has a time limit for each command.
-        script.invoke_async::<i64>(&mut self.connection.link.clone()).await.is_ok()
+        let written = script.invoke_async::<i64>(&mut self.connection.link.clone()).await;
+        if has_responses {
+            let refusal = written.as_ref().err().filter(|error| error.code().is_some());
+            self.connection.refused_write.store(refusal.map(|error| Arc::new(format!("it stores no responses: {error}"))));
+        }
+        written.is_ok()
     }
 
     /// Encrypts a cache entry for Redis. Its cache key is authenticated with the content, so that no response can be moved to another key.

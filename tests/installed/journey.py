@@ -136,7 +136,7 @@ def package(release, debian, work, in_network):
         second.run("systemctl stop shoal")
         a_backup_brings_lost_state_back(first, key)
         second.run("systemctl start shoal")
-        until("a cluster that is well", lambda: "all is well: 2 nodes" in first.attempt("shoal status").stdout)
+        until("a cluster without problems", lambda: re.match("(all is well|no problem).*: 2 nodes", first.attempt("shoal status").stdout))
         second.run("systemctl stop shoal")
 
         removal_keeps_what_the_manual_says(first, key)

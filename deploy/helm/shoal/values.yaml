@@ -124,8 +124,8 @@ autoscaling:
 persistence:
   enabled: false
   # Whether pods with and without volumes run side by side, so that the new ones get the API keys from the old ones.
-  # auto: in the upgrade that turns volumes on, until an upgrade finds a pod with a volume ready. With `helm template`, as in Argo CD, and
-  # to turn volumes off, set it to true for one upgrade.
+  # auto: in the upgrade that turns volumes on or off, until an upgrade finds a new pod ready. With `helm template`, as in Argo CD,
+  # set it to true for one upgrade.
   handover: auto
   # Kubernetes does not allow the following values to be changed later.
   size: 1Gi

@@ -16,14 +16,14 @@
 {{- end }}
 
 {{- /* Not empty if pods with and without volumes run side by side, so that the new ones get the API keys. By default that is so while the
-Deployment exists, and no pod with a volume is ready. */}}
+old kind exists, and no pod of the new one is ready. */}}
 {{- define "shoal.isHandingOver" -}}
 {{- if kindIs "bool" .Values.persistence.handover }}
 {{- if .Values.persistence.handover }}yes{{ end }}
-{{- else if and .Values.persistence.enabled .Release.IsUpgrade }}
+{{- else if .Release.IsUpgrade }}
 {{- $name := include "shoal.fullname" . }}
-{{- if not (dig "status" "readyReplicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) }}
-{{- if lookup "apps/v1" "Deployment" .Release.Namespace $name }}yes{{ end }}
+{{- if not (dig "status" "readyReplicas" 0 (lookup "apps/v1" (ternary "StatefulSet" "Deployment" .Values.persistence.enabled) .Release.Namespace $name)) }}
+{{- if lookup "apps/v1" (ternary "Deployment" "StatefulSet" .Values.persistence.enabled) .Release.Namespace $name }}yes{{ end }}
 {{- end }}
 {{- end -}}
 {{- end }}
@@ -57,7 +57,7 @@ Deployment exists, and no pod with a volume is ready. */}}
 {{- fail "documents.enabled needs volumes, because only the pods have the documents, and all routes would be lost when they are gone at once: add --set persistence.enabled=true" }}
 {{- end }}
 {{- if and (include "shoal.diskQueues" .) (not .Values.persistence.enabled) }}
-{{- fail (printf "config has queues on disk (%s), whose messages would be lost with their pod although callers got 202: add --set persistence.enabled=true,persistence.size=5Gi (more than the `size` of all queues, 1GiB each by default), or give them the `type` of a broker" (include "shoal.diskQueues" .)) }}
+{{- fail (printf "config has queues on disk (%s), whose messages would be lost with their pod although callers got 202: add --set persistence.enabled=true,persistence.size=5Gi (more than the `size` of all queues, 1GiB each by default; a running release needs that before the queues), or give them the `type` of a broker" (include "shoal.diskQueues" .)) }}
 {{- end }}
 {{- if and (include "shoal.diskQueues" .) (include "shoal.isHandingOver" .) }}
 {{- fail "the pods without volumes stay until the new ones have their API keys, and would lose the messages of queues on disk: add the queues in a second upgrade, or give up the keys with --set persistence.handover=false" }}

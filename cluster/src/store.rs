@@ -133,6 +133,7 @@ const QUOTAS: &str = "quotas/";
 const PEPPER: &str = "pepper";
 const JOINED: &str = "joined";
 const AWAITS_RECORDS: &str = "awaits-records";
+const HAD_CLIENTS: &str = "had-clients";
 const RUN: &str = "run";
 
 impl NodeStore {
@@ -310,6 +311,15 @@ impl NodeStore {
 
     pub fn set_awaits_records(&self, awaits: bool) -> Result<(), StoreError> {
         self.write(AWAITS_RECORDS, vec![awaits.into()])
+    }
+
+    /// Whether the node has ever had a client. Its record is never removed.
+    pub fn has_had_clients(&self) -> bool {
+        self.inner().records.contains_key(HAD_CLIENTS)
+    }
+
+    pub fn note_clients(&self) -> Result<(), StoreError> {
+        self.write(HAD_CLIENTS, vec![1])
     }
 
     /// The last active configuration, as the node has encoded it.

@@ -265,6 +265,11 @@ impl ApiKeyRegistry {
         self.clients().values().any(|client| !client.is_ended())
     }
 
+    /// Whether there is the record of a client, even of a revoked one.
+    pub fn has_client_records(&self) -> bool {
+        self.clients().values().any(|client| client.is_known())
+    }
+
     /// Merges the last-use times of API keys. Calls `latest` with the minute of each key's last use on this node, or 0, and stores the
     /// result as its last use on any node.
     pub fn exchange_last_uses(&self, mut latest: impl FnMut(ApiKeyId, u32) -> u32) {

@@ -51,6 +51,10 @@ impl Backup {
         self.all_records().any(|record| record.groups.values().any(|group| group.stamp.wall_time() <= time))
     }
 
+    pub fn has_clients(&self) -> bool {
+        self.all_records().any(|record| record.kind == RecordKind::CLIENT)
+    }
+
     fn all_records(&self) -> impl Iterator<Item = Record> {
         self.records.keys().filter(|name| name.starts_with(RECORD)).filter_map(|name| self.record(name))
     }

@@ -189,7 +189,9 @@ fn repeat(every: Duration, job: &BackupJob<'_>, reporter: &Reporter<'_>, termina
         let made = match recent {
             None => job.make(terminal),
             // A loss is reported now, and not only when the next backup is due.
-            Some(made) if !is_compared => job.compare().map(|()| made),
+            Some(made) if !is_compared || job.last_reported().is_none() => {
+                job.compare().and_then(|is_whole| if is_whole { Ok(made) } else { job.make(terminal) })
+            }
             Some(made) => Ok(made),
         };
         is_compared = made.is_ok();

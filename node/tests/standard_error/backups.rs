@@ -76,3 +76,24 @@ fn a_regular_backup_that_fails_is_a_problem_which_no_single_backup_hides() {
     assert!(!machine.shoal("backup -c a.toml --to nowhere/single").0);
     machine.until_status("all is well");
 }
+
+#[test]
+fn a_node_that_has_lost_only_its_records_says_so_and_gets_no_backup_under_another_name() {
+    let machine = Machine::start(TempDir::new().expect("a folder"));
+    let path = machine.folder.path().to_owned();
+    fs::create_dir(path.join("kept")).expect("a folder");
+    machine.does("keys create acme");
+    machine.does(BACKUP);
+    // The node notes its clients in the turn in which it reads this report.
+    fs::write(path.join("a/backup.json"), r#"{"failure":"first turn"}"#).expect("a file");
+    machine.until_status("first turn");
+    fs::remove_file(path.join("a/backup.json")).expect("a file");
+    machine.until_status("all is well");
+
+    drop(machine.node);
+    fs::write(path.join("a/records.redb"), "").expect("a file");
+    let machine = Machine::start(machine.folder);
+    machine.until_status("has lost all clients");
+    fs::write(path.join("b.toml"), "[node]\nname = 'b'\nstate_dir = 'a'\n").expect("a file");
+    assert!(machine.shoal("backup -c b.toml --to kept").1.contains("lacks 2 of the clients"));
+}

@@ -2,37 +2,79 @@
 
 use super::{
     STREAM,
-    folder::{BackupFolder, parse_time},
+    folder::{BackupFile, BackupFolder, parse_time},
     job::{BackupFailure, BackupJob},
     refused, restore,
 };
-use crate::cli::CliError;
+use crate::{backup_report::BackupReport, cli::CliError};
 use ::cluster::store::{Backup, BackupError, BackupLabel};
-use std::path::Path;
+use std::{
+    path::Path,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+/// The node that has made a backup.
+#[derive(Clone, Copy, PartialEq)]
+enum Author {
+    ThisNode,
+    Peer,
+    /// Another node, where this one has no backup yet.
+    Predecessor,
+}
 
 impl BackupJob<'_> {
-    pub(super) fn require_no_loss(&self, folder: Option<&BackupFolder>, state: &Backup) -> Result<(), BackupFailure> {
+    /// Returns whether this node's newest backup in the directory is whole.
+    pub(super) fn require_no_loss(&self, folder: Option<&BackupFolder>, state: &Backup) -> Result<bool, BackupFailure> {
         if self.args.accept_loss || self.to == Path::new(STREAM) {
-            return Ok(());
+            return Ok(true);
         }
-        let Some(folder) = folder else { return self.compare_with(self.to, true, state).map(drop) };
-        let mut has_compared = false;
-        for file in folder.newest_first(None) {
-            let is_own = self.own_name().is_none_or(|name| name == file.node);
-            let is_wanted = is_own || !has_compared && self.here.node.cluster.is_some();
-            // A backup with a time in the future may be older than the next one.
-            if is_wanted && self.compare_with(&file.path, is_own, state)? && file.made <= self.context.world.wall_time() {
-                has_compared = true;
-                if is_own {
-                    break;
+        let Some(folder) = folder else { return self.compare_with(self.to, Author::ThisNode, state) };
+        let own = self.compare_with_newest(folder.newest_first(self.own_name()), Author::ThisNode, state)?;
+        // A node without a cluster may share the directory with unrelated ones, or have got a new name.
+        if self.here.node.cluster.is_some() || own.is_none() && !state.has_clients() {
+            let later = folder.newest_first(None).take_while(|file| own.is_none_or(|own| own.path != file.path));
+            match self.compare_with_newest(later, if own.is_some() { Author::Peer } else { Author::Predecessor }, state) {
+                Err(BackupFailure::Loss(error)) if own.is_some() => {
+                    let help = "repeat the backup when the node has caught up; if no member has that, restore it or add --accept-loss";
+                    let message = format!("this node is behind its cluster: {}", error.message);
+                    return Err(BackupFailure::Other(CliError { help: Some(help.into()), ..refused(message) }));
                 }
+                compared => _ = compared?,
             }
         }
-        Ok(())
+        let newest = folder.newest_first(self.own_name()).find(|file| file.made <= self.context.world.wall_time());
+        Ok(own.map(|file| &file.path) == newest.map(|file| &file.path))
+    }
+
+    /// Compares with the first of these files that says something about the state, and returns it.
+    fn compare_with_newest<'f>(
+        &self,
+        files: impl Iterator<Item = &'f BackupFile>,
+        author: Author,
+        state: &Backup,
+    ) -> Result<Option<&'f BackupFile>, BackupFailure> {
+        for file in files {
+            // A backup with a time in the future may be older than the next one.
+            if self.compare_with(&file.path, author, state)? && file.made <= self.context.world.wall_time() {
+                return Ok(Some(file));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn has_more_than(&self, file: &Path, state: &Backup) -> bool {
+        matches!(self.compare_with(file, Author::Peer, state), Err(BackupFailure::Loss(_)))
+    }
+
+    /// Returns when this state was last backed up, by the report that is a part of it.
+    pub(super) fn last_reported(&self) -> Option<SystemTime> {
+        let made = BackupReport::read(&*self.context.world.disk(), &self.here.folder).ok()??.made?;
+        UNIX_EPOCH.checked_add(Duration::from_secs(made.saturating_add(1)))
     }
 
     /// Returns `false` if the file says nothing about this state: it is gone, damaged, or of another cluster.
-    fn compare_with(&self, file: &Path, is_own: bool, state: &Backup) -> Result<bool, BackupFailure> {
+    fn compare_with(&self, file: &Path, author: Author, state: &Backup) -> Result<bool, BackupFailure> {
+        let is_own = author == Author::ThisNode;
         let disk = self.context.world.disk();
         let node = &self.here.node;
         let is_related = |label: &BackupLabel| is_own || label.cluster.as_ref() == node.cluster.as_ref().map(|cluster| &cluster.name);
@@ -53,7 +95,9 @@ impl BackupJob<'_> {
                 None => return Ok(true),
             },
             Err(BackupError::Passphrase | BackupError::Format(_)) => {
-                if !is_own || parse_time(&label.made).is_some_and(|made| state.is_older_than(made)) {
+                if author == Author::Peer
+                    || parse_time(&label.made).is_some_and(|made| state.is_older_than(made) || self.last_reported() >= Some(made))
+                {
                     return Ok(true);
                 }
                 format!("the state has nothing from before the backup of {}, which has another passphrase or format", label.made)
@@ -66,11 +110,12 @@ impl BackupJob<'_> {
 
     /// Says how this backup is restored.
     fn way_back(&self, file: &Path) -> String {
-        let upgrade = "run `helm upgrade RELEASE CHART --reset-then-reuse-values --set restore.file=latest`";
+        let upgrade = "run `helm upgrade RELEASE CHART --reset-then-reuse-values --set restore.file=";
+        let name = file.file_name().unwrap_or_default().display();
         // Only the chart sets this variable.
         match self.context.environment.get("SHOAL_STATE_IS_TEMPORARY").map(String::as_str) {
-            Some("true") => upgrade.into(),
-            Some(_) => format!("{upgrade}, then `kubectl delete --wait=false pvc/state-{0} pod/{0}`", self.here.node.name),
+            Some("true") => format!("{upgrade}latest`"),
+            Some(_) => format!("{upgrade}{name}`, then `kubectl delete --wait=false pvc/state-{0} pod/{0}`", self.here.node.name),
             None => {
                 let whole = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.into()).display().to_string();
                 let passphrase = self.args.sealed.passphrase_file.as_ref().map(|file| format!(" --passphrase-file {}", whole(file)));

@@ -64,8 +64,8 @@ impl BackupJob<'_> {
         }
     }
 
-    /// Fails if the state has lost something since the last backup.
-    pub(super) fn compare(&self) -> Result<(), BackupFailure> {
+    /// Fails if the state has lost something since the last backup. Returns whether that is whole.
+    pub(super) fn compare(&self) -> Result<bool, BackupFailure> {
         self.require_no_loss(self.folder()?.as_ref(), &self.read_state()?)
     }
 
@@ -92,7 +92,12 @@ impl BackupJob<'_> {
         self.print(&backup, &BackupSummary::new(&file, bytes, label, &backup), terminal)?;
         if let (Some(keep), Some(folder)) = (self.args.keep, folder) {
             let others = folder.newest_first(self.own_name()).filter(|other| other.path != file);
-            others.skip(usize::from(keep) - 1).try_for_each(|old| self.remove(&old.path))?;
+            // An earlier release may have saved an empty state as the latest backup.
+            let has_clients = backup.has_clients();
+            let mut replaced = others
+                .skip(usize::from(keep) - 1)
+                .filter(|old| has_clients || self.args.accept_loss || !self.has_more_than(&old.path, &backup));
+            replaced.try_for_each(|old| self.remove(&old.path))?;
         }
         Ok(made)
     }
@@ -108,7 +113,10 @@ impl BackupJob<'_> {
         let file = file.with_extension(folder::INCOMPLETE);
         self.write(backup, label, &file, terminal)?;
         writeln!(terminal.err, "the state is saved apart, in {}", file.display())?;
-        folder.incomplete(self.own_name()).filter(|old| old.path != file).try_for_each(|old| self.remove(&old.path))
+        folder
+            .incomplete(self.own_name())
+            .filter(|old| old.path != file && !self.has_more_than(&old.path, backup))
+            .try_for_each(|old| self.remove(&old.path))
     }
 
     fn read_state(&self) -> Result<Backup, BackupFailure> {

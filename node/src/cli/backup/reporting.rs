@@ -58,9 +58,9 @@ fn next_report(
         Some(before) if before.to == blank.to => {
             BackupReport { is_scheduled: before.is_scheduled || blank.is_scheduled, every_s: blank.every_s.or(before.every_s), ..before }
         }
-        Some(before) if before.every_s.is_some() && blank.every_s.is_none() => return None,
+        Some(before) if before.loss.is_some() || before.every_s.is_some() && blank.every_s.is_none() => return None,
         _ if blank.is_scheduled => blank.clone(),
-        Some(before) if before.is_scheduled || before.loss.is_some() => return None,
+        Some(before) if before.is_scheduled => return None,
         _ if has_failed => return None,
         _ => blank.clone(),
     };

@@ -1,6 +1,8 @@
 //! Decides whether the cluster has refused this node for good, and which other nodes it has refused.
 //!
-//! Such a node gets no revocations, so it must not be ready. There are two causes: a later process has its name, or it has other secrets.
+//! Such a node gets no revocations, so it must not be ready. A later process may have its name, its state may be older than the
+//! cluster's tombstones, or it may have other secrets.
+//!
 //! Nodes with different secrets refuse each other, and neither can know which has missed a rotation. So the smaller side gives way, or the
 //! one that was started later. A node gives way only to one that is ready, and only while the refusals go on, so one side always serves.
 
@@ -55,7 +57,9 @@ impl Exclusions {
         self.expire(now);
         // Without a name, the peer has not shown a certificate of this cluster.
         let Some(name) = &refusal.node else { return };
-        if !(matches!(refusal.reason, Reason::Secrets | Reason::Generation) || refusal.reason == Reason::Name && **name == *me) {
+        if !(matches!(refusal.reason, Reason::Secrets | Reason::Generation | Reason::Outdated)
+            || refusal.reason == Reason::Name && **name == *me)
+        {
             return;
         }
         let first_at = self.refusals.remove(name).map_or(now, |known| known.first_at);
@@ -94,6 +98,7 @@ impl Exclusions {
                 known >= own.members as usize && (side.members, Reverse(side.oldest), name) > (own.members, Reverse(own.oldest), &view.me)
             };
             match refusal.reason {
+                Reason::Outdated => refusal.by_us && refusal.side.is_some_and(|side| side.members >= own.members),
                 Reason::Generation if refusal.by_us => false,
                 Reason::Generation if !has_links => refusal.side.is_none_or(|side| side.members > 0),
                 Reason::Generation | Reason::Secrets => is_apart && refusal.side.is_some_and(is_outranked),
@@ -109,7 +114,7 @@ impl Exclusions {
     /// Returns the nodes that run and get no changes from this one.
     pub fn of_others(&self, view: &ClusterView) -> Vec<RefusedNode> {
         let refused = |(name, RepeatedRefusal { latest, .. }): (&Arc<str>, &RepeatedRefusal)| {
-            let is_twin = latest.reason != Reason::Secrets;
+            let is_twin = !matches!(latest.reason, Reason::Secrets | Reason::Outdated);
             let is_outside = if is_twin { latest.by_us || *name == view.me } else { !view.members.get(name).is_some_and(Member::is_alive) };
             is_outside.then(|| RefusedNode { name: Arc::clone(name), address: latest.address.ip(), is_twin, why: latest.message.clone() })
         };

@@ -5,29 +5,36 @@
 //! one is active. A rotation has three steps: every node gets the new key, every node activates it, and every node removes the old one.
 //! Nodes that are one step apart accept each other, which [`Keyring::accepts`] checks. `rotation` decides which step is next.
 //!
+//! Changes that are made for the whole cluster spread from node to node. `history` orders them, and also carries the `lock_outs`.
+//!
 //! Only [`Keyring::reveal`] returns the keys, as JSON.
 
+mod history;
+mod lock_outs;
 mod rotation;
 
+pub use lock_outs::{AuthorityId, CertificateId, LockOuts, PeerCertificate, ReplacedAuthority};
 pub use rotation::{NodeKeys, RotationStep};
 
 use aws_lc_rs::{digest, hmac};
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD as BASE64};
 use config::Secret;
+use history::KeyringHistory;
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 
 /// The maximum number of keys for one purpose: the old key, the active one, and the next one.
 pub const KEYS_MAX: usize = 3;
 
-/// The maximum length of a keyring in bytes. One with all of its keys has about six hundred.
-const LENGTH_MAX: usize = 4_096;
+/// The maximum length of a keyring in bytes. One with all of its keys has about six hundred, and lock-outs add to that.
+const LENGTH_MAX: usize = 128 << 10;
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct Keyring {
     hash: KeySet,
     pepper: KeySet,
     token: KeySet,
+    history: KeyringHistory,
 }
 
 /// What a secret key in the cluster's keyring is used for.
@@ -46,7 +53,7 @@ pub enum KeyPurpose {
 pub struct SecretKey([u8; 32]);
 
 /// The public id of a key in the cluster's keyring. It is a hash of the key, so that two keys never share an id.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyId(u32);
 
 /// A hash of the three active secrets in the cluster's keyring. It is itself secret and never sent: peers exchange
@@ -99,7 +106,7 @@ impl fmt::Debug for KeyringFingerprint {
 impl Keyring {
     /// Creates the first keyring of a cluster. The keys must come from a cryptographic random source.
     pub fn new([hash, pepper, token]: [SecretKey; 3]) -> Self {
-        Self { hash: KeySet::of(hash), pepper: KeySet::of(pepper), token: KeySet::of(token) }
+        Self { hash: KeySet::of(hash), pepper: KeySet::of(pepper), token: KeySet::of(token), history: KeyringHistory::default() }
     }
 
     pub fn active_key(&self, purpose: KeyPurpose) -> &SecretKey {
@@ -125,6 +132,11 @@ impl Keyring {
     /// Returns the ids of the keys for a purpose, oldest first.
     pub fn ids(&self, purpose: KeyPurpose) -> impl Iterator<Item = KeyId> {
         self.key_set(purpose).keys.iter().map(SecretKey::id)
+    }
+
+    /// Returns the ids of the keys that are older than the active one.
+    pub fn old_ids(&self, purpose: KeyPurpose) -> impl Iterator<Item = KeyId> {
+        self.ids(purpose).take_while(move |id| *id != self.active_key_id(purpose))
     }
 
     /// Adds a key without activating it: the first step of a rotation.
@@ -157,6 +169,7 @@ impl Keyring {
             return Err(KeyringError::InUse(id));
         }
         key_set.keys.retain(|key| key.id() != id);
+        self.note_removal(purpose, id);
         Ok(())
     }
 
@@ -201,7 +214,13 @@ impl Keyring {
 
     /// The whole keyring as JSON, for a file or an authorised peer.
     pub fn reveal(&self) -> Secret {
-        let written = KeyringJson { version: 1, hash: self.hash.written(), pepper: self.pepper.written(), token: self.token.written() };
+        let written = KeyringJson {
+            version: 1,
+            hash: self.hash.written(),
+            pepper: self.pepper.written(),
+            token: self.token.written(),
+            history: self.history.clone(),
+        };
         Secret::new(serde_json::to_string(&written).expect("text and lists are JSON"))
     }
 
@@ -234,7 +253,12 @@ impl FromStr for Keyring {
         if written.version != 1 {
             return Err(KeyringError::Malformed("it has an unsupported version"));
         }
-        Ok(Self { hash: KeySet::read(written.hash)?, pepper: KeySet::read(written.pepper)?, token: KeySet::read(written.token)? })
+        Ok(Self {
+            hash: KeySet::read(written.hash)?,
+            pepper: KeySet::read(written.pepper)?,
+            token: KeySet::read(written.token)?,
+            history: written.history,
+        })
     }
 }
 
@@ -258,6 +282,8 @@ struct KeyringJson {
     hash: KeySetJson,
     pepper: KeySetJson,
     token: KeySetJson,
+    #[serde(default, skip_serializing_if = "KeyringHistory::is_empty")]
+    history: KeyringHistory,
 }
 
 #[derive(Serialize, Deserialize)]

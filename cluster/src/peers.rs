@@ -55,6 +55,7 @@ use crate::{
     keyring::KeyringFingerprint,
     lock,
     peer_authenticator::{PeerAuthenticator, PeerIdentity},
+    replica::OldRevocation,
 };
 use connection_limiter::ConnectionLimiter;
 use link::{CloseReason, Link};
@@ -129,6 +130,16 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Describes the members that this node is in contact with, for the handshake of a link.
     fn side(&self) -> Option<Side> {
         None
+    }
+
+    /// Returns the revocation that a peer has to know, for the handshake of a link.
+    fn old_revocation(&self) -> Option<OldRevocation> {
+        None
+    }
+
+    /// Refuses a link if this node's state is too old for the peer, which has named this revocation.
+    fn check_state(&self, _peer: &str, _theirs: Option<OldRevocation>) -> Result<(), Refusal> {
+        Ok(())
     }
 
     fn ask(&self, from: &PeerIdentity, ask: AskRequest) -> BoxFuture<'_, AskReply>;
@@ -277,6 +288,8 @@ struct WantedLinks {
     introduced: BTreeSet<SocketAddr>,
     /// Counts the calls of [`Peers::dial_seeds`]. Each call dials every seed once more.
     round: u64,
+    /// Counts the calls of [`Peers::dial_again`].
+    retries: u64,
 }
 
 impl Peers {
@@ -350,6 +363,16 @@ impl Peers {
         }
     }
 
+    /// As [`Peers::set_local_peer`], but all links stay open, because the peers get the new secrets over them.
+    pub fn update_local_peer(&self, me: LocalPeer) {
+        *lock(&self.0.me) = Arc::new(me);
+    }
+
+    /// Ends the pauses after failed attempts to dial.
+    pub fn dial_again(&self) {
+        self.0.wanted.send_modify(|wanted| wanted.retries += 1);
+    }
+
     pub fn me(&self) -> Arc<LocalPeer> {
         self.0.me()
     }
@@ -378,6 +401,11 @@ impl Peers {
     /// Sends a request to a peer on the connection of its link. Without a link, or if a peer with protocol 1 dialed it, opens a new one.
     pub async fn ask(&self, to: &str, ask: AskRequest) -> Result<AskReply, PeerCallError> {
         dial::ask(&self.0, to, ask).await
+    }
+
+    /// Sends a request to the node at an address, on a new connection. Returns its name with the reply.
+    pub async fn ask_at(&self, address: SocketAddr, ask: AskRequest) -> Result<(Arc<str>, AskReply), PeerCallError> {
+        dial::ask_at(&self.0, address, ask).await
     }
 
     /// Opens a separate connection to a linked peer for exchanges (bidirectional streams for large messages). The peer closes it after
@@ -457,7 +485,8 @@ impl PeersInner {
     }
 
     fn greeting(&self, them: &str, dial: u64) -> proto::Hello {
-        proto::Hello { side: self.handler.side(), ..hello::greeting(&self.me(), them, dial) }
+        let old_revocation = self.handler.old_revocation().map(OldRevocation::to_bytes).unwrap_or_default();
+        proto::Hello { side: self.handler.side(), old_revocation, ..hello::greeting(&self.me(), them, dial) }
     }
 
     /// Has the handler answer a peer's request, within the limits on their number and time.

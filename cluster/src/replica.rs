@@ -4,29 +4,31 @@
 //! and in every order (`replica/record.rs`). A change is sent to all linked peers. Nodes that missed it find the difference by comparing a
 //! hash tree (`replica/digest.rs`): first the root, then branches, then leaves, and finally the records of leaves that differ.
 //!
-//! A record is never removed just because another node lacks it, so a node without data cannot erase the data of others. The tombstone of
-//! an ended (deleted) record is kept for [`ENDED_KEPT_FOR`], so that a node that was down meanwhile cannot bring the record back. This
-//! module also limits the number of records, to `RECORDS_MAX`.
+//! A record is never removed just because another node lacks it, so a node without data cannot erase the data of others. Records are
+//! removed by their age (`replica/retention.rs`). This module also limits the number of records, to `RECORDS_MAX`.
 
 mod compressed_records;
 mod digest;
 mod record;
+mod retention;
 #[cfg(test)]
 mod tests;
 
 pub use digest::BRANCHES;
-pub use record::{API_KEY_TERMS_GROUP, LostEdit, Record, RecordEnd, RecordGroup, RecordId, RecordKind};
+pub use record::{API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, LostEdit, OPERATOR_ENV, Record, RecordEnd, RecordGroup, RecordId, RecordKind};
+pub use retention::{CLOCK_TRUSTED_AFTER, ENDED_KEPT_FOR, ENDED_SHOWN_FOR, OldRevocation, SteadyClock, hour_of};
 
 use crate::hybrid_clock::Hlc;
 use bytes::Bytes;
 use compressed_records::CompressedRecords;
 use digest::{LEAVES, RecordDigest, leaf_of};
 use proto::records;
+use retention::{DAY, Retention};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 /// The maximum number of replicated records, such as clients and API keys, that a node holds.
@@ -40,6 +42,11 @@ const BYTES_MAX: usize = 256 << 20;
 /// still be changed when there is no room for new ones.
 const GROWN_MAX: usize = BYTES_MAX / 4 * 5;
 
+/// How full the replica may be, as [`Replica::fill`], for a new revocation or ACME record.
+const FILL_FOR_REVOCATIONS: f64 = 1.75;
+/// The same for a signing key, an operator's token, and any record that another node has had room for.
+const FILL_MAX: f64 = 2.0;
+
 /// The maximum total size in bytes of the records in one leaf of the hash tree. Random ids never reach it: if a million records take all
 /// the room, a leaf has a sixteenth of this.
 const LEAF_MAX: usize = 1 << 20;
@@ -49,24 +56,13 @@ const LEAF_MAX: usize = 1 << 20;
 pub const LOST_MAX: usize = 1_000;
 const LOST_KEPT: Duration = DAY.saturating_mul(30);
 
-/// How long the content of a replicated record is kept after the record was ended (marked as deleted).
-pub const ENDED_SHOWN_FOR: Duration = DAY.saturating_mul(30);
-
-/// How long the tombstone of an ended (deleted) record is kept. A node that was down for longer may bring the record back.
-pub const ENDED_KEPT_FOR: Duration = DAY.saturating_mul(400);
-
-const HOUR: u64 = 60 * 60;
-const DAY: Duration = Duration::from_secs(24 * HOUR);
-
 #[derive(Debug, Default)]
 pub struct Replica {
     held: CompressedRecords,
     /// The total size in bytes of all encoded replicated records, and (next field) of the audit records among them.
     bytes: usize,
     audit_bytes: usize,
-    /// The timestamp of the latest record change that was at least [`ENDED_SHOWN_FOR`] old at the last [`Replica::remove_expired`]. An
-    /// expired API key is only removed if it expired no later than this, because the clock alone may have jumped.
-    last_old_change: Hlc,
+    retention: Retention,
     digest: RecordDigest,
     lost: BTreeMap<(Hlc, RecordId, u32), LostEdit>,
 }
@@ -128,7 +124,7 @@ impl Replica {
         self.len() == 0
     }
 
-    /// Returns the fraction of the capacity for replicated records that is in use, from 0 to slightly above 1.
+    /// Returns the fraction of the capacity for replicated records that is in use, from 0 to 1, or more if the reserve is in use.
     pub fn fill(&self) -> f64 {
         (self.len() as f64 / RECORDS_MAX as f64).max(self.bytes as f64 / BYTES_MAX as f64)
     }
@@ -164,17 +160,33 @@ impl Replica {
         if edit.end && record.end.is_none() {
             // A record with a stamp far in the future can still be ended, because an end counts whatever its stamp is.
             let before = Some(record.stamp()).filter(|before| !before.is_ahead(wall));
-            record.end = Some(RecordEnd { stamp: Hlc::after(before, wall), origin: origin.clone(), author: edit.author });
+            record.end = Some(RecordEnd {
+                stamp: Hlc::after(before, self.retention.time_of_end(wall)),
+                origin: origin.clone(),
+                author: edit.author,
+            });
         }
-        self.check(&record, wall)?;
+        self.check(&record, self.fill_allowed(&record, wall), wall)?;
         // Ending a record is possible without room. Records that other nodes have changed are accepted, too.
         let grows = record.end.is_none() && self.held.get(edit.id).is_some_and(|before| record.encode().len() > before.len());
         if grows && self.bytes >= GROWN_MAX { Err(RecordRefusal::Full) } else { Ok(record) }
     }
 
-    fn check(&self, record: &Record, wall: SystemTime) -> Result<(), RecordRefusal> {
-        let decides = record.end.as_ref().map_or_else(|| record.stamp(), |end| end.stamp);
-        if decides.is_ahead(wall) {
+    /// Returns how full the replica may be when this node creates the record.
+    fn fill_allowed(&self, record: &Record, wall: SystemTime) -> f64 {
+        match record.kind {
+            RecordKind::SIGNING_KEY => FILL_MAX,
+            RecordKind::API_KEY if self.fill() >= 1.0 && record.is_of_operator() => FILL_MAX,
+            // One entry a day shows that time passes, without which nothing expires.
+            RecordKind::AUDIT if self.latest_change().wall_time() + DAY <= wall => FILL_MAX,
+            RecordKind::REVOKED_TOKEN | RecordKind::ACME => FILL_FOR_REVOCATIONS,
+            _ if record.end.is_some() => FILL_FOR_REVOCATIONS,
+            _ => 1.0,
+        }
+    }
+
+    fn check(&self, record: &Record, fill_allowed: f64, wall: SystemTime) -> Result<(), RecordRefusal> {
+        if record.end.is_none() && record.stamp().is_ahead(wall) {
             return Err(RecordRefusal::Ahead);
         }
         let length = record.encode().len();
@@ -186,20 +198,21 @@ impl Replica {
         }
         let audit_is_full = record.kind == RecordKind::AUDIT && self.audit_bytes >= BYTES_MAX / 2;
         let leaf = self.held.length(leaf_of(record.id)) >= LEAF_MAX;
-        if self.held.len() >= RECORDS_MAX || self.bytes >= BYTES_MAX || audit_is_full || leaf { Err(RecordRefusal::Full) } else { Ok(()) }
+        if self.fill() >= fill_allowed || audit_is_full || leaf { Err(RecordRefusal::Full) } else { Ok(()) }
     }
 
     /// Merges a record from this node or another one.
     pub fn merge(&mut self, mut theirs: Record, wall: SystemTime) -> Result<MergeResult, RecordRefusal> {
         // A revocation counts whatever the clock of its node said. The earlier stamp then replaces the wrong one everywhere.
-        let is_restamped = theirs.end.as_mut().filter(|end| end.stamp.is_ahead(wall)).map(|end| end.stamp = Hlc::at(wall)).is_some();
+        let now = self.retention.time_of_end(wall);
+        let is_restamped = theirs.end.as_mut().filter(|end| end.stamp.is_ahead(now)).map(|end| end.stamp = Hlc::at(now)).is_some();
         self.held.open(leaf_of(theirs.id));
-        self.check(&theirs, wall)?;
+        self.check(&theirs, FILL_MAX, wall)?;
         let ours = self.get(theirs.id);
         let (mut record, lost) = match &ours {
             Some(ours) if ours.kind != theirs.kind => return Err(RecordRefusal::Kind),
             Some(ours) => ours.merge(&theirs),
-            None if self.is_expired(&theirs, wall) => {
+            None if self.retention.is_removed(&theirs, wall) => {
                 return Ok(MergeResult {
                     record: theirs,
                     changed: false,
@@ -236,6 +249,7 @@ impl Replica {
 
     fn put(&mut self, record: &Record) {
         let written = record.encode();
+        self.retention.note(record);
         self.digest.add(record.id, record.version());
         self.count(record.kind, |bytes| bytes + written.len());
         let before = self.held.insert(record.id, written);
@@ -259,42 +273,6 @@ impl Replica {
         if kind == RecordKind::AUDIT {
             self.audit_bytes = count(self.audit_bytes);
         }
-    }
-
-    /// Whether a replicated record is so old that it counts as absent. An expired API key is only removed if another record was written
-    /// later: the clock alone may have jumped.
-    fn is_expired(&self, record: &Record, wall: SystemTime) -> bool {
-        is_outdated(record, wall) || expired_at(record, wall).is_some_and(|expired| expired <= self.last_old_change.wall_time())
-    }
-
-    /// Removes expired replicated records, and the content of those that were deleted long enough ago. Returns the changes to store, where
-    /// `None` deletes a record, and the lost edits (overwritten by concurrent ones) that are too old to keep.
-    pub fn remove_expired(&mut self, wall: SystemTime) -> (Vec<(RecordId, Option<Bytes>)>, Vec<LostEdit>) {
-        let old: Vec<_> = self.lost.keys().filter(|(stamp, ..)| stamp.wall_time() + LOST_KEPT <= wall).copied().collect();
-        let forgotten = old.into_iter().filter_map(|key| self.lost.remove(&key)).collect();
-        let is_hidden = |record: &Record| !record.groups.is_empty() && ended_before(record, ENDED_SHOWN_FOR, wall);
-        let mut last_old_change = Hlc::default();
-        let is_over = |record: &Record| {
-            let stamp = record.stamp();
-            if stamp > last_old_change && stamp.wall_time() + ENDED_SHOWN_FOR <= wall {
-                last_old_change = stamp;
-            }
-            is_outdated(record, wall) || is_hidden(record) || expired_at(record, wall).is_some()
-        };
-        let over: Vec<Record> = self.iter().filter(is_over).collect();
-        self.last_old_change = last_old_change;
-        let mut changed = Vec::new();
-        for mut record in over {
-            if self.is_expired(&record, wall) {
-                self.remove(&record);
-                changed.push((record.id, None));
-            } else if is_hidden(&record) {
-                record.groups.clear();
-                self.put(&record);
-                changed.push((record.id, Some(record.encode())));
-            }
-        }
-        (changed, forgotten)
     }
 
     /// Returns the edits of replicated records that were overwritten by concurrent ones, oldest first.
@@ -374,35 +352,6 @@ fn as_many_as_fit(records: impl Iterator<Item = Bytes>, bytes_max: usize) -> Byt
         fits
     };
     records::write_batch(&records.take_while(fits).collect::<Vec<_>>())
-}
-
-fn ended_before(record: &Record, span: Duration, wall: SystemTime) -> bool {
-    record.end.as_ref().is_some_and(|end| end.stamp.wall_time() + span <= full_hour(wall))
-}
-
-/// Rounds a time down to the full hour. Expiry uses it so that all nodes remove a record at the same time.
-fn full_hour(wall: SystemTime) -> SystemTime {
-    UNIX_EPOCH + Duration::from_secs(hour_of(wall) * HOUR)
-}
-
-/// The hours since 1970. [`Replica::remove_expired`] has something to do only when this changes.
-pub fn hour_of(wall: SystemTime) -> u64 {
-    wall.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() / HOUR)
-}
-
-/// Whether the replicated record is older than its kind is kept, or was deleted so long ago, that it counts as absent.
-fn is_outdated(record: &Record, wall: SystemTime) -> bool {
-    let outlived = record.kind.lasts().is_some_and(|lasts| record.stamp().wall_time() + lasts <= full_hour(wall));
-    // The end of a client is kept for ever, because its keys end with it.
-    outlived || record.kind != RecordKind::CLIENT && ended_before(record, ENDED_KEPT_FOR, wall)
-}
-
-/// Returns when an API key expired, if that is long enough ago by this clock to remove it. A key that was changed later is kept longer,
-/// because a node that was away might bring back its earlier state.
-fn expired_at(record: &Record, wall: SystemTime) -> Option<SystemTime> {
-    let is_long_ago = |then: &SystemTime| *then + ENDED_KEPT_FOR <= full_hour(wall);
-    let is_old = record.kind == RecordKind::API_KEY && record.end.is_none() && is_long_ago(&record.stamp().wall_time());
-    if is_old { record.expires().filter(is_long_ago) } else { None }
 }
 
 /// Returns the leaves of a branch of the hash tree whose sums differ between two replicas.

@@ -12,6 +12,7 @@ mod backup;
 mod backup_loss;
 mod credentials;
 mod document_store;
+mod keyring;
 mod known_peers;
 mod record_store;
 mod redb;
@@ -20,14 +21,11 @@ pub use backup::{BACKUP_MAX, Backup, BackupError, BackupLabel, PASSPHRASE_MIN};
 pub use backup_loss::BackupLoss;
 pub use credentials::{Credentials, RegionAuthority};
 pub use document_store::{DOCUMENTS_FILE, DocumentStore};
+pub use keyring::NodeRole;
 pub use known_peers::{KnownPeer, PEERS_MAX, select_peers};
 pub use record_store::{LoadedExtras, RECORDS_FILE, RecordStore};
 
-use crate::{
-    Disk, DiskFile,
-    keyring::{Keyring, SecretKey},
-    lock, planted,
-};
+use crate::{Disk, DiskFile, keyring::SecretKey, lock, planted};
 use aws_lc_rs::digest;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -126,6 +124,7 @@ const GENERATION: &str = "generation";
 const PEERS: &str = "peers";
 const CREDENTIALS: &str = "credentials";
 const KEYRING: &str = "keyring";
+const KEYRING_HISTORY: &str = "keyring-history";
 const CONFIGURATION: &str = "configuration";
 const SIGNER: &str = "signer/";
 const SEED: &str = "seed";
@@ -270,14 +269,6 @@ impl NodeStore {
         self.write(CREDENTIALS, credentials.written())
     }
 
-    pub fn keyring(&self) -> Option<Keyring> {
-        self.read(KEYRING, |bytes| std::str::from_utf8(bytes).ok()?.parse().ok())
-    }
-
-    pub fn keep_keyring(&self, keyring: &Keyring) -> Result<(), StoreError> {
-        self.write(KEYRING, keyring.reveal().reveal().as_bytes().to_vec())
-    }
-
     /// Returns the regional CAs for which this node may sign, sorted by region.
     pub fn region_authorities(&self) -> Vec<RegionAuthority> {
         self.inner()
@@ -403,6 +394,12 @@ impl NodeStore {
     }
 
     fn write_all(&self, records: impl IntoIterator<Item = (String, Vec<u8>)>) -> Result<(), StoreError> {
+        self.hold(records);
+        self.store_unwritten()
+    }
+
+    /// Changes entries in memory. The next write stores them.
+    fn hold(&self, records: impl IntoIterator<Item = (String, Vec<u8>)>) {
         let mut inner = self.inner();
         for (name, content) in records {
             if inner.records.get(&name) != Some(&content) {
@@ -410,8 +407,6 @@ impl NodeStore {
                 inner.unwritten.insert(name);
             }
         }
-        drop(inner);
-        self.store_unwritten()
     }
 
     fn store_unwritten(&self) -> Result<(), StoreError> {

@@ -27,6 +27,7 @@ mod failures;
 pub mod fuzzing;
 mod health;
 pub(crate) mod impact;
+mod keyring;
 mod limits;
 mod lists;
 mod logouts;

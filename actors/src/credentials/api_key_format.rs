@@ -12,7 +12,7 @@ const PREFIX: &[u8] = b"shl_";
 pub const ENV_MAX: usize = 16;
 
 /// The `ENV` part of an operator's API key, whose text is `shl_ENV_ID_SECRET` and a checksum. No route accepts such a key.
-pub const OPERATOR_ENV: &str = "admin";
+pub use cluster::replica::OPERATOR_ENV;
 pub(super) const ID_LENGTH: usize = 12;
 const SECRET_LENGTH: usize = 43;
 const CHECKSUM_LENGTH: usize = 6;

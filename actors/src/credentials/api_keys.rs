@@ -10,6 +10,7 @@
 //! The registry does not persist the replicated records of keys and clients. It receives them through [`ApiKeyRegistry::apply_records`].
 
 mod imported;
+mod peppers;
 mod refusal;
 mod short_hash;
 #[cfg(test)]
@@ -17,6 +18,7 @@ pub(crate) mod tests;
 
 pub use super::api_key_format::{ApiKeyId, ENV_MAX, OPERATOR_ENV, strip_bearer};
 pub use imported::{IMPORTED_ENV, ImportedApiKey};
+pub use peppers::MovedHash;
 pub use refusal::{KeyRefusal, RefusedApiKey};
 
 use crate::credentials::{
@@ -31,18 +33,16 @@ use crate::credentials::{
     token_records::IssuedTokens,
 };
 use arc_swap::{ArcSwap, Guard};
-use aws_lc_rs::{
-    aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey},
-    hmac,
-};
+use aws_lc_rs::hmac;
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD as BASE64};
 use cluster::{
-    keyring::{KeyId, KeyPurpose, Keyring},
+    keyring::KeyId,
     lock,
     replica::{Record, RecordId, RecordKind},
 };
 use config::Secret;
 use imported::KeyShortcuts;
+use peppers::Pepper;
 use short_hash::ShortHash;
 use smallvec::SmallVec;
 use std::{
@@ -50,7 +50,7 @@ use std::{
     collections::BTreeMap,
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock,
+        Arc, Mutex, MutexGuard, OnceLock, RwLock,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -75,6 +75,10 @@ pub struct ApiKeyRegistry {
     clients: Mutex<BTreeMap<RecordId, Arc<Client>>>,
     /// The secrets with which API keys are hashed. New keys are made with the first one.
     peppers: ArcSwap<Vec<Pepper>>,
+    /// The keys of an old pepper that were used, with their hashes under the active one.
+    moved: Mutex<BTreeMap<ApiKeyId, MovedHash>>,
+    /// The ids of imported keys that have moved to another pepper, by the id that their new hash begins with.
+    aliases: RwLock<BTreeMap<ApiKeyId, ApiKeyId>>,
     /// The fast keyed hash that recognises API keys which were verified before. Its coefficients are derived from the first pepper (a
     /// secret of the cluster) that the node received.
     short: OnceLock<ShortHash>,
@@ -90,18 +94,6 @@ pub struct ApiKeyRegistry {
     pub is_incomplete: AtomicBool,
 }
 
-#[derive(Clone)]
-struct Pepper {
-    id: KeyId,
-    key: hmac::Key,
-}
-
-impl Pepper {
-    fn sealing_key(&self) -> Option<RandomizedNonceKey> {
-        RandomizedNonceKey::new(&AES_256_GCM, hmac::sign(&self.key, b"seal").as_ref()).ok()
-    }
-}
-
 /// An API key and its terms of use, such as scopes and expiry. The fields that every request reads come first: with the reference counts of
 /// the [`Arc`], they fit into one cache line.
 #[repr(C)]
@@ -114,7 +106,7 @@ pub struct ApiKey {
     proven: AtomicU64,
     pub client: Arc<Client>,
     pub terms: Arc<ApiKeyTerms>,
-    pepper: KeyId,
+    pub pepper: KeyId,
     pub purpose: ApiKeyPurpose,
     /// Whether the API key was imported from another gateway.
     pub is_imported: bool,
@@ -152,6 +144,8 @@ impl Default for ApiKeyRegistry {
             shards: OnceLock::new(),
             clients: Mutex::default(),
             peppers: ArcSwap::default(),
+            moved: Mutex::default(),
+            aliases: RwLock::default(),
             short: OnceLock::new(),
             has_imported: AtomicBool::new(false),
             shortcuts: OnceLock::new(),
@@ -210,6 +204,7 @@ impl ApiKeyRegistry {
             if !self.peppers.load().iter().any(matches) {
                 return None;
             }
+            self.note_move(&key, signed);
             return self.remember_proof(&key, short).then_some(key);
         }
         Some(key)
@@ -288,34 +283,6 @@ impl ApiKeyRegistry {
         self.len() == 0
     }
 
-    /// The number of valid keys that cannot be verified, because the cluster secret (pepper) that hashed them is not in the keyring.
-    pub fn count_unverifiable(&self, wall: SystemTime) -> usize {
-        self.all().filter(|key| key.check_valid(wall).is_ok() && !self.can_verify(key)).count()
-    }
-
-    /// Whether the node holds the pepper (a secret of the cluster) with which this API key was hashed.
-    pub fn can_verify(&self, key: &ApiKey) -> bool {
-        self.peppers.load().iter().any(|pepper| pepper.id == key.pepper)
-    }
-
-    /// Loads the peppers (secrets for hashing API keys) from the keyring. New keys use the active one; existing keys may use any of them.
-    pub fn set_peppers(&self, keyring: &Keyring) {
-        let used = keyring.active_key_id(KeyPurpose::Pepper);
-        let others = keyring.ids(KeyPurpose::Pepper).filter(|id| *id != used);
-        let pepper = |id| {
-            let key = hmac::Key::new(hmac::HMAC_SHA256, keyring.get(KeyPurpose::Pepper, id)?.bits());
-            Some(Pepper { id, key })
-        };
-        let peppers: Vec<Pepper> = std::iter::once(used).chain(others).filter_map(pepper).collect();
-        if let Some(pepper) = peppers.first() {
-            self.short.get_or_init(|| ShortHash::new(&pepper.key));
-        }
-        self.peppers.store(Arc::new(peppers));
-        for key in self.all().filter(|key| !self.can_verify(key)) {
-            key.remember_proof(0);
-        }
-    }
-
     /// Generates an API key, which is accepted once its replicated record has arrived. `None` while the node has no pepper (cluster
     /// secret).
     ///
@@ -327,44 +294,6 @@ impl ApiKeyRegistry {
         let signed = ParsedApiKey::parse(secret.reveal().as_bytes())?.signed;
         let hash = hmac::sign(&key, signed).as_ref().try_into().ok()?;
         Some(GeneratedApiKey { id, secret, pepper, hash })
-    }
-
-    pub(crate) fn has_pepper(&self, id: Option<KeyId>) -> bool {
-        self.peppers.load().iter().any(|pepper| Some(pepper.id) == id)
-    }
-
-    /// Encrypts `secret` so that only nodes of the cluster can read it. Returns the id of the pepper (cluster secret) used and the
-    /// ciphertext, or `None` while the node has no pepper.
-    pub fn seal(&self, secret: &[u8]) -> Option<(KeyId, Vec<u8>)> {
-        let pepper = self.peppers.load().first().cloned()?;
-        let mut sealed = secret.to_vec();
-        let nonce = pepper.sealing_key()?.seal_in_place_append_tag(Aad::empty(), &mut sealed).ok()?;
-        Some((pepper.id, [&nonce.as_ref()[..], &sealed].concat()))
-    }
-
-    pub fn unseal(&self, pepper: KeyId, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
-        let peppers = self.peppers.load();
-        let pepper = peppers.iter().find(|known| known.id == pepper)?;
-        let (nonce, content) = sealed.split_at_mut_checked(NONCE_LEN)?;
-        let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        pepper.sealing_key()?.open_in_place(nonce, Aad::empty(), content).ok().map(|secret| secret.to_vec())
-    }
-
-    pub(super) fn active_pepper(&self) -> Option<KeyId> {
-        self.peppers.load().first().map(|pepper| pepper.id)
-    }
-
-    /// Derives a key for `purpose` from a pepper (a secret of the cluster). `purpose` has to begin with a word that no other use of the
-    /// pepper begins with.
-    pub(super) fn derive(&self, pepper: KeyId, purpose: &[u8]) -> Option<hmac::Tag> {
-        Some(hmac::sign(&self.peppers.load().iter().find(|known| known.id == pepper)?.key, purpose))
-    }
-
-    /// A keyed hash of a text, by which it can be recognised without being stored. It is the same on all nodes of a cluster.
-    pub fn keyed_hash(&self, text: &[u8]) -> Option<u128> {
-        let pepper = self.peppers.load().first().cloned()?;
-        let signed = hmac::sign(&pepper.key, &[b"mark ", text].concat());
-        signed.as_ref().first_chunk().map(|bits| u128::from_be_bytes(*bits))
     }
 
     /// Applies replicated records of clients, API keys and issued tokens to the registry. Ignores records of other kinds.
@@ -386,6 +315,7 @@ impl ApiKeyRegistry {
             let mut next = ApiKeyShard::clone(&shard.load());
             for (id, key) in keys {
                 let before = next.iter().position(|(_, known)| known.id == id).map(|at| next.swap_remove(at).1);
+                self.update_alias(before.as_deref(), key.as_deref());
                 if let Some(key) = key {
                     if let Some(before) = before {
                         key.used.store(before.used.load(Relaxed), Relaxed);

@@ -19,8 +19,8 @@ pub const USER_PASSWORD_GROUP: u32 = 3;
 /// The number of the field group that holds a user's scopes and roles in its replicated record.
 pub const USER_TERMS_GROUP: u32 = 4;
 /// The number of the field group that holds the hash and owner in an API key's replicated record. The group changes only if an import
-/// assigns the key to another client, or if a user who signs in to the admin API gets a new token in place of an old one.
-pub const API_KEY_PROOF_GROUP: u32 = 1;
+/// assigns the key to another client, if the key moves to a new pepper, or if a user who signs in gets a new token in place of an old one.
+pub use cluster::replica::API_KEY_PROOF_GROUP;
 /// The number of the field group that holds the terms of use, such as the expiry, in an API key's replicated record.
 pub use cluster::replica::API_KEY_TERMS_GROUP;
 

@@ -61,7 +61,7 @@ impl FrameCounters {
 pub struct RefusalCounters([AtomicU64; Self::ALL.len()]);
 
 impl RefusalCounters {
-    pub const ALL: [Reason; 16] = [
+    pub const ALL: [Reason; 17] = [
         Reason::Unspecified,
         Reason::Cluster,
         Reason::Protocol,
@@ -78,6 +78,7 @@ impl RefusalCounters {
         Reason::Untrusted,
         Reason::Duplicate,
         Reason::Unable,
+        Reason::Outdated,
     ];
 
     pub fn add(&self, reason: Reason) {

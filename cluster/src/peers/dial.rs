@@ -286,9 +286,10 @@ fn advance(backoff: &mut Backoff, ended: &LinkOutcome) {
 
 /// Waits for the time `wait`, or until `still` no longer holds for the set of wanted peer links.
 async fn rest(wanted: &mut watch::Receiver<WantedLinks>, wait: Duration, still: impl Fn(&WantedLinks) -> bool) {
+    let retries = wanted.borrow().retries;
     tokio::select! {
         biased;
-        _ = wanted.wait_for(|wanted| !still(wanted)) => {}
+        _ = wanted.wait_for(|wanted| !still(wanted) || wanted.retries != retries) => {}
         () = sleep(wait) => {}
     }
 }
@@ -406,6 +407,15 @@ pub(super) async fn ask(inner: &PeersInner, to: &str, ask: AskRequest) -> Result
         let (client, handle) = client(inner, to).await?;
         let answered = client.max_decoding_message_size(AskReply::BYTES_MAX).ask(ask).await;
         answered.map(tonic::Response::into_inner).map_err(|status| failed(&status, handle.as_ref()))
+    };
+    timeout(inner.options.ask, asking).await.unwrap_or(Err(PeerCallError::TimedOut))
+}
+
+pub(super) async fn ask_at(inner: &PeersInner, address: SocketAddr, ask: AskRequest) -> Result<(Arc<str>, AskReply), PeerCallError> {
+    let asking = async {
+        let mut open = open(&*inner.world, &*inner.authenticator, address).await.map_err(|error| not_open(&error))?;
+        let reply = open.client.ask(ask).await.map_err(|status| failed(&status, Some(&open.handle)))?;
+        Ok((open.identity.node, reply.into_inner()))
     };
     timeout(inner.options.ask, asking).await.unwrap_or(Err(PeerCallError::TimedOut))
 }

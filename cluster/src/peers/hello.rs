@@ -58,8 +58,7 @@ pub(super) fn greeting(me: &LocalPeer, them: &str, dial: u64) -> Hello {
         build: me.build.to_string(),
         secrets: me.keyring_fingerprint.proof(&me.node, them),
         dial,
-        introduced: String::new(),
-        side: None,
+        ..Hello::default()
     }
 }
 

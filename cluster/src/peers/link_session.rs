@@ -16,7 +16,7 @@ use super::{
     link_table::LinkCandidate,
     outbox::{ASKS_MAX, Outbox},
 };
-use crate::{keyring::KeyringFingerprint, peer_authenticator::PeerIdentity, planted};
+use crate::{keyring::KeyringFingerprint, peer_authenticator::PeerIdentity, planted, replica::OldRevocation};
 use proto::{
     PeerClient, Reason, Refusal, Side,
     frame::{Frame, FrameKind},
@@ -73,6 +73,9 @@ impl LinkSession {
             Ok(peer) => Arc::new(peer),
             Err(refusal) => return Err(self.refuse_side(refusal, hello.side)),
         };
+        if let Err(refusal) = self.inner.handler.check_state(&peer.node, OldRevocation::from_bytes(&hello.old_revocation)) {
+            return Err(self.refuse_side(refusal, hello.side));
+        }
         let secrets = hello::matching_fingerprint(&me, &self.identity.node, &hello).unwrap_or_default();
         let candidate =
             LinkCandidate { peer, dialed_by_us: self.dialed.is_some(), dial: self.dialed.as_ref().map_or(hello.dial, |(dial, _)| *dial) };

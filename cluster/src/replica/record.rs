@@ -21,6 +21,12 @@ pub struct RecordId(pub [u8; 16]);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RecordKind(pub u32);
 
+/// The number of the field group in an API key's record that holds its hash and owner, as JSON.
+pub const API_KEY_PROOF_GROUP: u32 = 1;
+
+/// The `env` of operators' tokens.
+pub const OPERATOR_ENV: &str = "admin";
+
 /// The number of the field group in an API key's record that holds the key's scopes and expiry, as JSON.
 pub const API_KEY_TERMS_GROUP: u32 = 2;
 
@@ -46,8 +52,8 @@ impl RecordKind {
             Self::AUDIT => 90,
             // A key signs for 30 days, and its last tokens end a day later.
             Self::SIGNING_KEY => 60,
-            // No token is valid for longer than a day.
-            Self::REVOKED_TOKEN => 2,
+            // No token is valid for longer than a day, and a wrong clock may remove a record four days early.
+            Self::REVOKED_TOKEN => 6,
             _ => return None,
         };
         Some(Duration::from_secs(days * 24 * 60 * 60))
@@ -154,6 +160,12 @@ impl Record {
         }
         let Ends { expires, retires } = serde_json::from_slice(self.content(API_KEY_TERMS_GROUP)?).ok()?;
         UNIX_EPOCH.checked_add(Duration::from_millis(expires.into_iter().chain(retires).min()?))
+    }
+
+    /// Whether this API key is an operator's token.
+    pub(super) fn is_of_operator(&self) -> bool {
+        let proof = self.content(API_KEY_PROOF_GROUP).and_then(|content| serde_json::from_slice::<serde_json::Value>(content).ok());
+        proof.is_some_and(|proof| proof["env"] == OPERATOR_ENV)
     }
 
     /// Returns the merged record, and the edits that were replaced by concurrent ones.

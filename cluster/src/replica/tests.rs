@@ -269,11 +269,12 @@ fn a_merged_record_that_is_too_long_is_refused_unless_it_has_ended() {
 fn all_nodes_forget_within_the_same_hour() {
     let mut a = Node::new("a");
     a.edit(edit(1, &[(1, "x")], true), 0);
+    a.edit(edit(2, &[(1, "the newest tombstone stays")], true), 1);
     let day = 24 * HOUR;
     // The result is the same at the beginning and at the end of an hour.
     let full = hour_of(wall(400 * day)) * HOUR - 1_700_000_000;
-    for (at, held) in [(full + HOUR - 1, 1), (full + HOUR, 0)] {
-        a.replica.remove_expired(wall(at));
+    for (at, held) in [(full + HOUR - 1, 2), (full + HOUR, 1)] {
+        a.replica.remove_expired(wall(at), true);
         assert_eq!(a.replica.len(), held, "{at}");
     }
 }
@@ -328,16 +329,17 @@ fn ended_records_are_removed_in_two_steps() {
     a.edit(edit(2, &[(1, "x")], false), 0);
     let ended = a.edit(edit(1, &[], true), 1);
     let day = 24 * HOUR;
-    assert_eq!(a.replica.remove_expired(wall(29 * day)).0, []);
+    assert_eq!(a.replica.remove_expired(wall(29 * day), true).0, []);
     let root = a.replica.root();
-    let (changed, _) = a.replica.remove_expired(wall(31 * day));
+    let (changed, _) = a.replica.remove_expired(wall(31 * day), true);
     assert!(matches!(&changed[..], [(of, Some(_))] if *of == id(1)));
     assert_eq!(a.replica.root(), root, "nodes do not differ by what one of them has forgotten sooner");
     assert!(a.replica.get(id(1)).is_some_and(|record| record.groups.is_empty() && record.end == ended.end));
-    assert_eq!(a.replica.remove_expired(wall(401 * day)).0, [(id(1), None)]);
-    assert_eq!((a.replica.len(), a.content(2)), (1, "x".into()));
+    a.edit(edit(3, &[], true), 2);
+    assert_eq!(a.replica.remove_expired(wall(401 * day), true).0, [(id(1), None)]);
+    assert_eq!((a.replica.len(), a.content(2)), (2, "x".into()));
     let heard = a.replica.merge(ended, wall(401 * day)).expect("it is old, and no mistake");
-    assert!(!heard.changed && a.replica.len() == 1, "it does not come back");
+    assert!(!heard.changed && a.replica.len() == 2, "it does not come back");
 }
 
 #[test]
@@ -357,22 +359,85 @@ fn keys_that_expired_long_ago_are_removed_on_all_nodes() {
     let held = |node: &Node| [1, 2, 3, 4, 5].map(|name| node.replica.get(id(name)).is_some());
 
     a.edit(edit(8, &[(1, "by a clock that has jumped")], false), 3_000 * DAY);
-    a.replica.remove_expired(wall(3_000 * DAY));
+    a.replica.remove_expired(wall(3_000 * DAY), false);
     assert_eq!(held(&a), [true; 5], "a clock alone says that they have expired");
     a.replica = Replica::default();
     meet(&mut a, &mut b, 2 * HOUR);
-    b.edit(edit(9, &[(1, "something later")], false), 100 * DAY);
-    meet(&mut a, &mut b, 100 * DAY);
-    for (day, expected) in [(400, [true; 5]), (402, [false, true, true, true, true]), (461, [false, false, false, true, true])] {
-        assert!(matches!(a.replica.remove_expired(wall(day * DAY)).0.len(), 0..=2));
+    b.edit(edit(9, &[], true), DAY);
+    meet(&mut a, &mut b, DAY);
+    for (day, expected) in [
+        (7, [true; 5]),
+        (9, [false, true, true, true, true]),
+        (459, [false, true, false, true, true]),
+        (461, [false, false, false, true, true]),
+    ] {
+        assert!(matches!(a.replica.remove_expired(wall(day * DAY), true).0.len(), 0..=2));
         assert_eq!(held(&a), expected, "day {day}");
         // A node that has not removed expired records yet does not bring them back.
         pull(&mut a, &b, day * DAY);
         assert_eq!(held(&a), expected, "day {day}, after an exchange with a node that still has them");
-        b.replica.remove_expired(wall(day * DAY));
+        b.replica.remove_expired(wall(day * DAY), true);
         assert_eq!(a.replica.root(), b.replica.root(), "day {day}");
     }
     assert!(!a.replica.merge(old, wall(461 * DAY)).expect("it is old, and no mistake").changed);
+}
+
+#[test]
+fn a_clock_that_has_jumped_removes_nothing_until_a_later_record_bears_it_out() {
+    let mut a = Node::new("a");
+    for (name, kind) in (0..).zip([RecordKind::AUDIT, RecordKind::SIGNING_KEY, RecordKind::REVOKED_TOKEN, RecordKind::API_KEY]) {
+        a.edit(RecordEdit { kind, ..edit(name, &[(1, "x")], kind == RecordKind::API_KEY) }, 0);
+    }
+    a.edit(edit(9, &[(1, "after the jump")], false), 500 * 24 * HOUR);
+    let changes = [502, 504].map(|day| a.replica.remove_expired(wall(day * 24 * HOUR), false).0.len());
+    assert_eq!(changes, [0, 4]);
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "an instant to count from")]
+fn a_clock_is_steady_three_days_after_its_last_jump() {
+    let (mut clock, start) = (SteadyClock::default(), std::time::Instant::now());
+    for (day, ahead, expected) in [(0, 0, false), (3, 0, true), (4, 1, false), (6, 1, false), (7, 1, true), (8, 0, false)] {
+        assert_eq!(clock.read(start + DAY * day, wall(0) + DAY * (day + ahead)), expected, "day {day}");
+    }
+}
+
+#[test]
+fn an_end_from_a_clock_far_behind_is_kept_as_long_as_any() {
+    let mut a = Node::new("a");
+    a.edit(edit(1, &[(1, "leaked")], false), 900 * 24 * HOUR);
+    let ended = a.edit(edit(1, &[], true), 0);
+    assert_eq!(ended.end.map(|end| end.stamp), Some(Hlc::at(wall(900 * 24 * HOUR))));
+}
+
+#[test]
+fn only_a_node_with_keys_from_before_a_removed_tombstone_has_missed_it() {
+    let [mut living, mut early, mut late, mut new] = ["a", "b", "c", "d"].map(Node::new);
+    let revoked = living.edit(edit(1, &[(1, "leaked")], false), 0);
+    living.edit(edit(2, &[(1, "valid")], false), 0);
+    meet(&mut living, &mut early, 1);
+    living.edit(edit(1, &[], true), 2);
+    living.edit(edit(3, &[], true), 3);
+    meet(&mut living, &mut late, 4);
+    assert_eq!(living.replica.old_revocation(wall(399 * 24 * HOUR)), None);
+
+    let now = wall(402 * 24 * HOUR);
+    living.replica.remove_expired(now, true);
+    assert!(living.replica.has_forgotten(&revoked, now));
+    let old = living.replica.old_revocation(now).expect("the newest stays");
+    assert_eq!([&early, &late, &new].map(|node| node.replica.has_missed(old, now)), [true, false, false]);
+    assert!(!living.replica.has_missed(late.replica.old_revocation(now).expect("it has both"), now));
+    new.replica.remove_expired(now, true);
+    meet(&mut living, &mut new, 402 * 24 * HOUR);
+    assert_eq!(new.replica.old_revocation(now), Some(old));
+}
+
+#[test]
+fn a_full_replica_has_room_for_signing_keys_revocations_and_operators() {
+    let replica = Replica { bytes: GROWN_MAX, ..Replica::default() };
+    let fits = |kind, proof| replica.prepare_edit(RecordEdit { kind, ..edit(1, &[(1, proof)], false) }, &"a".into(), wall(0)).is_ok();
+    assert!(fits(RecordKind::SIGNING_KEY, "") && fits(RecordKind::REVOKED_TOKEN, "") && fits(RecordKind::API_KEY, r#"{"env":"admin"}"#));
+    assert!(!fits(RecordKind::API_KEY, r#"{"env":"live"}"#) && !fits(RecordKind::CLIENT, ""));
 }
 
 #[test]
@@ -381,7 +446,7 @@ fn the_end_of_a_client_is_kept_for_ever() {
     for end in [false, true] {
         a.edit(RecordEdit { kind: RecordKind::CLIENT, ..edit(1, &[(1, "x")], end) }, 0);
     }
-    a.replica.remove_expired(wall(4_000 * 24 * HOUR));
+    a.replica.remove_expired(wall(4_000 * 24 * HOUR), true);
     assert_eq!(a.content(1), "over");
 }
 

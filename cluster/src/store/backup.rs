@@ -5,8 +5,8 @@
 //! 8018). The line is authenticated, too, so that any change is detected.
 
 use super::{
-    AWAITS_RECORDS, DOCUMENTS_FILE, KEYRING, KeyValueStore, LOCK, NODE_FILE, QUOTAS, RECORDS_FILE, RUN, RegionAuthority, SIGNER,
-    StoreError, StoredRecords, add_checksum, redb::RedbFile, verify_checksum,
+    AWAITS_RECORDS, DOCUMENTS_FILE, KEYRING, KEYRING_HISTORY, KeyValueStore, LOCK, NODE_FILE, QUOTAS, RECORDS_FILE, RUN, RegionAuthority,
+    SIGNER, StoreError, StoredRecords, add_checksum, redb::RedbFile, verify_checksum,
 };
 use crate::{
     Disk,
@@ -209,7 +209,7 @@ impl Backup {
     }
 
     pub fn keyring(&self) -> Option<Keyring> {
-        std::str::from_utf8(self.of_node(KEYRING)?).ok()?.parse().ok()
+        Keyring::from_parts(self.of_node(KEYRING)?, self.of_node(KEYRING_HISTORY)).ok()
     }
 
     pub(super) fn of_node(&self, record: &str) -> Option<&[u8]> {

@@ -14,6 +14,7 @@ pub mod console;
 pub mod documents;
 pub mod events;
 pub mod impact_report;
+pub mod keyring;
 pub mod limits;
 pub mod members;
 pub mod mirror_report;

@@ -8,6 +8,7 @@ pub mod enrolment;
 pub mod join_method;
 pub mod limit_usage;
 pub mod load_task;
+mod lock_out_plan;
 pub mod member_pages;
 pub mod quotas;
 pub mod region_secret;

@@ -12,6 +12,7 @@ pub mod backlogs;
 pub mod clients;
 mod logouts;
 pub mod passwords;
+pub mod pepper_moves;
 mod record_writer;
 
 pub use self::record_writer::RecordWriter;
@@ -22,7 +23,7 @@ use cluster::{
     documents::ChangeRecord,
     hybrid_clock::Hlc,
     lock, planted,
-    replica::{LOST_MAX, LostEdit, Record, RecordEdit, RecordId, RecordKind, RecordRefusal, Replica, read_batch},
+    replica::{LOST_MAX, LostEdit, OldRevocation, Record, RecordEdit, RecordId, RecordKind, RecordRefusal, Replica, batches, read_batch},
     store::{LoadedExtras, RECORDS_FILE, RecordStore, StoreError},
 };
 use std::{
@@ -54,6 +55,7 @@ pub struct ReplicatedRecords {
     /// The hash over all replicated records in `state.replica`. This and the next fields are copies that can be read while `state` is
     /// locked.
     root: Mutex<u128>,
+    old_revocation: Mutex<Option<OldRevocation>>,
     last_error: Mutex<Option<StoreError>>,
     /// Used share of the space for replicated records, in thousandths.
     fill_ratio: AtomicU32,
@@ -196,6 +198,7 @@ impl ReplicatedRecords {
             origin,
             store,
             root: Mutex::new(state.replica.root()),
+            old_revocation: Mutex::default(),
             state: Mutex::new(state),
             write_lock: Mutex::default(),
             hangs: AtomicBool::new(false),
@@ -391,6 +394,7 @@ impl ReplicatedRecords {
         }
         self.update_counts(state);
         *lock(&self.root) = state.replica.root();
+        *lock(&self.old_revocation) = state.replica.old_revocation(self.wall());
         let fill = (state.replica.fill() * 1_000.0) as u32;
         if fill >= NEARLY_FULL && self.fill_ratio.swap(fill, Relaxed) < NEARLY_FULL {
             log("four fifths of the space for clients, API keys and the audit log are used; when it is full, no key can be created");
@@ -406,6 +410,17 @@ impl ReplicatedRecords {
     /// Hash over all replicated records, equal on nodes that have the same ones.
     pub(crate) fn root(&self) -> u128 {
         *lock(&self.root)
+    }
+
+    pub(crate) fn old_revocation(&self) -> Option<OldRevocation> {
+        *lock(&self.old_revocation)
+    }
+
+    /// Removes from a batch the keys whose tombstones this node no longer has.
+    pub(crate) fn without_forgotten_keys(&self, batch: &[u8]) -> bytes::Bytes {
+        let state = self.state();
+        let kept: Vec<Record> = read_batch(batch).flatten().filter(|it| !state.replica.has_forgotten(it, self.wall())).collect();
+        batches(&kept, usize::MAX).pop().unwrap_or_default()
     }
 
     pub fn wall(&self) -> SystemTime {

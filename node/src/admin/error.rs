@@ -6,7 +6,10 @@ use crate::documents::{ChangeError, draft_problems};
 use api::ErrorReply;
 use bytes::Bytes;
 use config::AdminRole;
-use data_plane::protocol::problem_document::{self, ProblemDocument, ProblemValue};
+use data_plane::{
+    membership::cluster_node::KeyringRefusal,
+    protocol::problem_document::{self, ProblemDocument, ProblemValue},
+};
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use std::time::Duration;
 
@@ -160,6 +163,7 @@ pub(super) enum AdminError {
         detail: String,
     },
     Change(ChangeError),
+    Keyring(KeyringRefusal),
 }
 
 /// An actor that is not running, so that all actors below it are stopped too.
@@ -226,6 +230,7 @@ impl AdminError {
             Self::NoDocument { .. } => (StatusCode::NOT_FOUND, "E9060"),
             Self::Owned { .. } => (StatusCode::CONFLICT, "E9061"),
             Self::NoQueue { .. } => (StatusCode::NOT_FOUND, "E9062"),
+            Self::Keyring(_) => (StatusCode::CONFLICT, "E9063"),
         }
     }
 
@@ -284,6 +289,7 @@ impl AdminError {
             Self::Change(ChangeError::TakenBack(_)) => "the change was tried and taken back",
             Self::Change(ChangeError::Members(_)) => "not all members can serve the change",
             Self::NoDocument { .. } => "there is no such document or revision",
+            Self::Keyring(_) => "the keyring cannot be changed now",
             Self::Owned { .. } => "the part belongs to a document or a file",
         }
     }
@@ -345,6 +351,7 @@ impl AdminError {
             )),
             Self::DrainedByFile { endpoint } => Some(format!("remove `drain = true` of `{endpoint}` from the file and reload")),
             Self::NoDocument { detail } | Self::Owned { detail } => Some(detail.clone()),
+            Self::Keyring(refusal) => Some(refusal.to_string()),
             Self::Change(error) => Some(error.to_string()),
             Self::DocumentTooLarge => Some(format!("the files of a document have at most {} MiB; split it", config::DOCUMENT_MAX >> 20)),
             Self::TooLarge => Some(format!("the limit is {} bytes", super::BODY_MAX)),

@@ -145,6 +145,16 @@ impl AdminClient {
         self.node.received(json)
     }
 
+    /// Sends a POST that waits for other members, and that earlier releases do not know.
+    pub(super) fn order<T: DeserializeOwned>(&self, path: &str, body: &Value, surroundings: &CliContext) -> Result<Received<T>, CliError> {
+        let answer = self.node.exchange(self.authorization(surroundings), Request::post(path), Some(body), CHANGE_TIMEOUT, surroundings)?;
+        if serde_json::from_slice::<ErrorReply>(&answer.body).is_ok_and(|reply| reply.code == "E9008") {
+            let message = format!("the release of {} is too old for this command; upgrade all members first", self.node.name());
+            return Err(CliError { exit: Exit::Failed, code: error::OTHER_VERSION, message, help: None });
+        }
+        self.received(self.with_token_help(self.node.read_answer(&answer), surroundings)?)
+    }
+
     /// Sends a POST that may take long, and calls `meanwhile` once a second until the reply comes.
     pub(super) fn post_slow(
         &self,
@@ -383,7 +393,7 @@ impl AdminNode {
             },
             code @ ("E9017" | "E9018" | "E9019" | "E9020" | "E9021" | "E9022" | "E9023" | "E9024" | "E9030" | "E9031" | "E9032"
             | "E9033" | "E9040" | "E9041" | "E9042" | "E9043" | "E9044" | "E9045" | "E9046" | "E9047" | "E9048" | "E9049"
-            | "E9013" | "E9060" | "E9061" | "E9062") => {
+            | "E9013" | "E9060" | "E9061" | "E9062" | "E9063") => {
                 CliError { exit: Exit::Failed, code: error::known_code(code), message: said, help: None }
             }
             _ => CliError {

@@ -1,6 +1,9 @@
 //! `shoal cluster`: creates the certificate authorities and secrets of a cluster, and the tokens with which nodes join.
 //!
-//! Both commands work on the `state_dir` of a node, whether or not the node is running.
+//! Both commands work on the `state_dir` of a node, whether or not the node is running. `rotate` and `lock-out` need a running one.
+
+mod lock_out;
+pub(super) mod rotate;
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
@@ -41,6 +44,10 @@ pub(super) enum Verb {
     Init(InitArgs),
     /// Create a token with which nodes join the cluster, and print it.
     Token(TokenArgs),
+    /// Replace a shared secret on all members, or go on with the last rotation.
+    Rotate(rotate::Args),
+    /// Lock a node out for good: its certificate, its links, its join tokens, and any CA that it has.
+    LockOut(lock_out::Args),
 }
 
 #[derive(clap::Args, Debug)]
@@ -86,6 +93,8 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
     match verb {
         Verb::Init(args) => init(args, context, terminal),
         Verb::Token(args) => token(args, context, terminal),
+        Verb::Rotate(args) => rotate::rotate(&args, context, terminal),
+        Verb::LockOut(args) => lock_out::lock_out(&args, context, terminal),
     }
 }
 

@@ -411,6 +411,11 @@ const TABLE: &[(&str, &str)] = &[
          the node's files, which would overwrite the change the next time that they are applied. Change it there.",
     ),
     ("E9062", "No member has a queue of this name, in its configuration or on its disk. `shoal queues` lists them."),
+    (
+        "E9063",
+        "`shoal cluster rotate` or `shoal cluster lock-out` cannot begin or go on, usually because a member is down or runs an earlier \
+         release. The cluster works at every step of a rotation, and the same command goes on from there, at any member.",
+    ),
 ];
 
 #[cfg(test)]

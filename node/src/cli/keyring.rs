@@ -1,7 +1,9 @@
 //! `shoal keyring`: shows and rotates the secrets that all nodes of a cluster share.
 //!
 //! It works on the `state_dir` of a node, or on the file of `[cluster] secrets`. It sees only this node: the operator has to confirm that a
-//! step is done on all nodes before the next one.
+//! step is done on all nodes before the next one. `shoal cluster rotate` does all steps on all nodes.
+
+mod pepper_guard;
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
@@ -14,6 +16,8 @@ use ::cluster::{
     store::NodeStore,
 };
 use ::config::strip_bom;
+use data_plane::membership::{region_secret::RegionSecret, tls::valid_authorities};
+use pepper_guard::PepperGuard;
 use serde::Serialize;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -31,6 +35,12 @@ pub(super) enum Verb {
     List {
         #[command(flatten)]
         at: KeyringArgs,
+    },
+    /// Print this node's current secret, to replace that in `authority` or `secrets` of `[cluster]` after a rotation or a lock-out.
+    Export {
+        /// The configuration file of this node; ./shoal.toml if not set.
+        #[arg(short, long, value_name = "FILE", env = "SHOAL_CONFIG")]
+        config: Option<PathBuf>,
     },
     /// Add a key without using it. This is the first of the three steps of a rotation.
     Add {
@@ -57,6 +67,8 @@ pub(super) enum Verb {
         /// The id, as in `shoal keyring list`.
         id: String,
         #[command(flatten)]
+        guard: PepperGuard,
+        #[command(flatten)]
         at: KeyringArgs,
     },
     /// Perform the next step of a key rotation: add, use, or remove.
@@ -66,6 +78,8 @@ pub(super) enum Verb {
         /// Confirm that every node has done the previous step.
         #[arg(long)]
         everywhere: bool,
+        #[command(flatten)]
+        guard: PepperGuard,
         #[command(flatten)]
         given: KeyFileArgs,
         #[command(flatten)]
@@ -149,6 +163,7 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
             let (_, keyring) = open(&at, context, terminal)?;
             list(&keyring, at.output, terminal)?;
         }
+        Verb::Export { config } => export(config.as_ref(), context, terminal)?,
         Verb::Add { purpose, given, at } => {
             let (place, mut keyring) = open(&at, context, terminal)?;
             let id = add(purpose.into(), &given, &mut keyring, &place, context)?;
@@ -161,14 +176,15 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
             place.save(&keyring, context)?;
             print_step(purpose.into(), id, KeyringEntryState::InUse, at.output, terminal)?;
         }
-        Verb::Remove { purpose, id, at } => {
+        Verb::Remove { purpose, id, guard, at } => {
             let (place, mut keyring) = open(&at, context, terminal)?;
             let id = id.parse()?;
             keyring.remove(purpose.into(), id)?;
+            guard.check((purpose.into(), id), &place, context, terminal)?;
             place.save(&keyring, context)?;
             print_step(purpose.into(), id, KeyringEntryState::Removed, at.output, terminal)?;
         }
-        Verb::Rotate { purpose, everywhere, given, at } => {
+        Verb::Rotate { purpose, everywhere, guard, given, at } => {
             let purpose = purpose.into();
             let (place, mut keyring) = open(&at, context, terminal)?;
             // `--key` only makes sense for the first step.
@@ -185,6 +201,7 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
                 }
                 RotationStep::Remove(id) if everywhere => {
                     keyring.remove(purpose, id)?;
+                    guard.check((purpose, id), &place, context, terminal)?;
                     place.save(&keyring, context)?;
                     print_step(purpose, id, KeyringEntryState::Removed, at.output, terminal)?;
                 }
@@ -197,6 +214,23 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
         }
     }
     Ok(Exit::Ok)
+}
+
+fn export(config: Option<&PathBuf>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
+    let here = ConfiguredNode::with_authority(config, context, terminal)?;
+    let store = here.memory(context)?;
+    let keyring = store.keyring().ok_or_else(|| refused(format!("the node in {} has stored no keyring", here.folder.display())))?;
+    let secret = if here.node.cluster.as_ref().is_some_and(|cluster| cluster.authority.is_some()) {
+        let authority = valid_authorities(store.region_authority(&here.node.region), keyring.lock_outs()).pop();
+        RegionSecret {
+            authority: authority.ok_or_else(|| refused("this node does not have the region's new CA; use another".into()))?,
+            keyring,
+        }
+        .reveal()
+    } else {
+        keyring.reveal()
+    };
+    Ok(writeln!(terminal.out, "{}", secret.reveal())?)
 }
 
 fn add(
@@ -255,14 +289,14 @@ fn print_step(
 }
 
 enum KeyringStore {
-    Memory(NodeStore),
+    Memory(NodeStore, PathBuf),
     File(PathBuf),
 }
 
 impl KeyringStore {
     fn save(&self, keyring: &Keyring, context: &CliContext) -> Result<(), CliError> {
         match self {
-            Self::Memory(memory) => retry_while_in_use(|| memory.keep_keyring(keyring)),
+            Self::Memory(memory, _) => retry_while_in_use(|| memory.keep_keyring(keyring)),
             Self::File(file) => write(file, keyring.reveal().reveal(), context),
         }
     }
@@ -279,7 +313,7 @@ fn open(at: &KeyringArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> 
         let message = format!("the node in {} has no keyring", here.folder.display());
         return Err(CliError { help: Some("it gets one when it creates or joins a cluster".to_string()), ..refused(message) });
     };
-    Ok((KeyringStore::Memory(memory), keyring))
+    Ok((KeyringStore::Memory(memory, here.folder), keyring))
 }
 
 fn text(file: &Path, context: &CliContext) -> Result<String, CliError> {

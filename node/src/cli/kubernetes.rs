@@ -27,7 +27,7 @@ use data_plane::{
         authority::{CertificateSigner, NODE_LIFE, RootAuthority},
         region_secret::RegionSecret,
     },
-    outbound::kubernetes::{ApiError, ApiServer, KubernetesApi},
+    outbound::kubernetes::{ApiError, ApiServer, KubernetesApi, SERVICE_ACCOUNT},
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -37,9 +37,6 @@ use std::{
     path::PathBuf,
     time::Duration,
 };
-
-/// The directory in which the kubelet mounts the credentials of a pod's service account.
-const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// The shortest validity of a join token that `shoal kubernetes` creates. A shorter one could expire before the command's next run replaces
 /// it.
@@ -343,12 +340,7 @@ impl SecretStore {
         let outside = |what: &str, flag: &str| {
             CliError::usage(format!("this is not a Kubernetes pod: {what}"), format!("run it as a job of the Helm chart, or use {flag}"))
         };
-        let variable = |name: &str| context.environment.get(name).filter(|value| !value.is_empty());
-        let in_cluster = || {
-            let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
-            let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
-            Some(format!("https://{host}:{port}"))
-        };
+        let in_cluster = || Some(ApiServer::of_pod(&context.environment)?.url.to_string());
         let url = args.server.clone().or_else(in_cluster).ok_or_else(|| outside("KUBERNETES_SERVICE_HOST is not set", "--server"))?;
         let namespace = match &args.namespace {
             Some(namespace) => namespace.clone(),

@@ -37,7 +37,7 @@ use data_plane::{
         snapshot::{SharedState, Snapshot},
         start_error::StartError,
     },
-    membership::cluster_node::{ClusterNode, JoinOptions, needs_records},
+    membership::cluster_node::{ClusterNode, JoinOptions, KubernetesSecret, needs_records},
     outbound::{
         Outbound,
         http_client::ProxySettings,
@@ -130,7 +130,12 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
         }
     }
     let gateway = rollout.snapshot.gateway.clone();
-    let join = JoinOptions { insecure_dev: options.insecure_dev, token: options.token, extra_answer_time: options.extra_answer_time };
+    let join = JoinOptions {
+        insecure_dev: options.insecure_dev,
+        token: options.token,
+        region_secret: KubernetesSecret::of_pod(&options.environment),
+        extra_answer_time: options.extra_answer_time,
+    };
     outbound.configure_redis(&gateway);
     let cache = Arc::new(ResponseCache::new(&world, &gateway.cache, &metrics, gateway.cluster.is_some()));
     let cluster_node = ClusterNode::open(&world, &gateway, &join, node_store.as_ref(), &limiter, &keys, &cache).await;

@@ -21,6 +21,7 @@ fn hello() -> Hello {
         dial: 1,
         introduced: "192.0.2.2:7946".into(),
         side: None,
+        old_revocation: Default::default(),
     }
 }
 

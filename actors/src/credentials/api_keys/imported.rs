@@ -3,6 +3,7 @@
 //! An imported key is an arbitrary string that contains no id. Its id is therefore a prefix of its hash (the HMAC of its SHA-256), so that
 //! it is found without a search, and nodes that import the same key create the same record. The id depends on the pepper, the cluster
 //! secret used for the HMAC. While the cluster has several peppers, a key may have one record for each, of which at most one is valid.
+//! A key that has moved to another pepper keeps its id, and is found by an alias.
 //!
 //! After its first verification, an imported key is looked up by a shorter hash: see [`KeyShortcuts`].
 
@@ -13,7 +14,7 @@ use cluster::{keyring::KeyId, replica::RecordId};
 use std::{
     array,
     sync::{
-        Arc,
+        Arc, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::SystemTime,
@@ -31,10 +32,9 @@ pub struct ImportedApiKey {
 
 impl ImportedApiKey {
     fn new(pepper: &Pepper, sha256: &[u8]) -> Option<Self> {
-        // No other text that is signed with a pepper begins like this.
-        let signed = hmac::sign(&pepper.key, &[b"imported ", sha256].concat());
+        let signed = hmac::sign(&pepper.key, &signed_text(sha256));
         let hash: [u8; 32] = signed.as_ref().try_into().ok()?;
-        Some(Self { id: ApiKeyId::new(u128::from_be_bytes(*hash.first_chunk()?)), pepper: pepper.id, hash })
+        Some(Self { id: id_of_hash(&hash), pepper: pepper.id, hash })
     }
 
     /// Returns what the imported API key's replicated record stores to verify the key: its hash, owner and source.
@@ -44,11 +44,48 @@ impl ImportedApiKey {
     }
 }
 
+/// No other text that is signed with a pepper begins like this.
+fn signed_text(sha256: &[u8]) -> Vec<u8> {
+    [b"imported ", sha256].concat()
+}
+
+fn id_of_hash(hash: &[u8; 32]) -> ApiKeyId {
+    ApiKeyId::new(u128::from_be_bytes(array::from_fn(|at| hash[at])))
+}
+
+impl ApiKey {
+    /// For an imported key that has moved to another pepper, returns the id that a first import would give it now.
+    pub fn alias(&self) -> Option<ApiKeyId> {
+        self.is_imported.then(|| id_of_hash(&self.hash)).filter(|alias| *alias != self.id)
+    }
+}
+
 impl ApiKeyRegistry {
+    pub(super) fn update_alias(&self, before: Option<&ApiKey>, after: Option<&ApiKey>) {
+        let (old, new) = (before.and_then(ApiKey::alias), after.and_then(|key| Some((key.alias()?, key.id))));
+        if old.is_some() || new.is_some() {
+            let mut aliases = self.aliases.write().unwrap_or_else(PoisonError::into_inner);
+            // Requests may still see the key as it was, so an alias goes only with its key.
+            if let (Some(old), None) = (old, after) {
+                aliases.remove(&old);
+            }
+            aliases.extend(new);
+        }
+    }
+
+    /// Returns an imported key's hash under a pepper, with the id that its record has or would get.
+    fn imported_with(&self, pepper: &Pepper, sha256: &[u8]) -> Option<ImportedApiKey> {
+        let mut imported = ImportedApiKey::new(pepper, sha256)?;
+        if self.get(imported.id).is_none() {
+            imported.id = *self.aliases.read().unwrap_or_else(PoisonError::into_inner).get(&imported.id).unwrap_or(&imported.id);
+        }
+        Some(imported)
+    }
+
     /// Returns the id and HMAC that the imported API key with this SHA-256 has under each pepper (cluster secret), the active pepper first.
     /// Empty while the node has no pepper.
     pub fn imported_key(&self, sha256: &[u8; 32]) -> Vec<ImportedApiKey> {
-        self.peppers.load().iter().filter_map(|pepper| ImportedApiKey::new(pepper, sha256)).collect()
+        self.peppers.load().iter().filter_map(|pepper| self.imported_with(pepper, sha256)).collect()
     }
 
     /// Whether a header value is an imported API key, valid or not. Imported keys have no fixed format, so [`contains_api_key`] cannot
@@ -72,14 +109,16 @@ impl ApiKeyRegistry {
         let sha256 = digest::digest(&digest::SHA256, shown);
         let peppers = self.peppers.load();
         let with_pepper = |pepper: &Pepper| {
-            let imported = ImportedApiKey::new(pepper, sha256.as_ref())?;
+            let imported = self.imported_with(pepper, sha256.as_ref())?;
             let key = self.get(imported.id).filter(|key| key.is_imported && key.pepper == pepper.id)?;
             verify_slices_are_equal(&key.hash, &imported.hash).is_ok().then_some(key)
         };
-        let mut found = peppers.iter().filter_map(with_pepper);
+        // The active pepper is tried again at the end, because the key may move to it meanwhile.
+        let mut found = peppers.iter().chain(peppers.iter().take(usize::from(peppers.len() > 1))).filter_map(with_pepper);
         let first = found.next()?;
         let key =
             if first.check_valid_at(now).is_ok() { first } else { found.find(|key| key.check_valid_at(now).is_ok()).unwrap_or(first) };
+        self.note_move(&key, &signed_text(sha256.as_ref()));
         if let Some(short) = short {
             if !self.remember_proof(&key, short) {
                 return None;

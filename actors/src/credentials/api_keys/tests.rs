@@ -2,7 +2,7 @@ use super::*;
 use crate::credentials::record_content;
 use aws_lc_rs::digest;
 use cluster::{
-    keyring::SecretKey,
+    keyring::{KeyPurpose, Keyring, SecretKey},
     replica::{RecordEdit, Replica},
 };
 use config::{AccessRules, RequiredValues};
@@ -84,7 +84,7 @@ fn keys_of_a_deleted_client_stay_revoked_forever() {
     node.client(profile, true);
     for days in [31, 401, 4_000] {
         let later = days * 24 * 60 * 60;
-        node.replica.remove_expired(wall(later));
+        node.replica.remove_expired(wall(later), true);
         // As after a restart.
         node.keys = ApiKeyRegistry::default();
         node.keys.set_peppers(&keyring(2));

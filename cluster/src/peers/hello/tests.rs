@@ -149,6 +149,7 @@ proptest! {
         let (protocol_min, protocol_max) = (protocol_min as u32 % 3, protocol_max as u32 % 3);
         let secrets = if secrets % 2 == 0 { KeyringFingerprint::new([1; 32]).proof(&node, "a1") } else { secrets };
         let hello = Hello {
+            old_revocation: Default::default(),
             cluster,
             node: named,
             region,

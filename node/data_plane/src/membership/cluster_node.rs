@@ -13,7 +13,7 @@
 //! | `membership`  | runs gossip                                                                             |
 //! | `records`     | keeps the replicated records of this node and its peers in sync                         |
 //! | `course`      | applies changes of the membership: which peers to link, which regions are healthy       |
-//! | `memory`      | stores the known peers, and reloads a keyring that an operator has changed              |
+//! | `memory`      | stores the known peers, and keeps the keyring in step with the peers and with the disk  |
 //! | `news`        | publishes changes of this node by gossip, and reports failing endpoints to members      |
 //! | `places`      | synchronises cluster-wide concurrency limits with other nodes                           |
 //! | `cache`       | spreads purges, and keeps the connections over which the region shares responses        |
@@ -31,13 +31,18 @@ mod departed_peers;
 mod document_pages;
 mod drain_orders;
 mod exclusion;
+mod expiry;
 mod gossip_run;
 mod isolation;
 mod issuer_keys;
 mod join_options;
+mod keyring_survey;
+mod keyring_sync;
+mod keyring_use;
 mod known_peers;
 mod limit_messages;
 mod load_messages;
+mod lock_out;
 mod log_throttle;
 mod member_log;
 mod metrics;
@@ -53,6 +58,8 @@ mod quota_fetch;
 mod record_search;
 mod record_sync;
 mod repeated_ask;
+mod rotation;
+mod secret_copy;
 mod seeds;
 mod session_refreshes;
 mod start_error;
@@ -61,6 +68,8 @@ mod usage_peers;
 mod view_changes;
 
 pub use catch_up::needs_records;
+pub use keyring_survey::KeyringRefusal;
+pub use secret_copy::KubernetesSecret;
 pub use start_error::ClusterStartError;
 
 use super::{
@@ -175,6 +184,9 @@ pub struct ClusterNode {
     message_routes: Mutex<MessageRoutes>,
     record_sync: RecordSync,
     first_sync: catch_up::FirstSync,
+    secrets: keyring_use::KeyringState,
+    secret_copy: secret_copy::SecretCopy,
+    expiry: expiry::ExpiryWatch,
     /// The API key registry, which gets its peppers from the keyring.
     keys: Arc<ApiKeyRegistry>,
     /// The response cache, which gets its secret from the keyring.
@@ -217,6 +229,8 @@ pub struct ClusterNode {
     exclusions: Mutex<Exclusions>,
     /// Whether an operator has made this node ready although the cluster refuses it.
     is_exclusion_overridden: AtomicBool,
+    /// Whether this node's state has been found to be older than a peer's tombstones.
+    is_outdated: AtomicBool,
     isolation: Mutex<IsolationState>,
     /// How long `isolation` has lasted, in milliseconds, for requests to read.
     region_silence: AtomicU64,
@@ -326,6 +340,9 @@ impl ClusterNode {
             message_routes: Mutex::default(),
             record_sync: RecordSync::default(),
             first_sync: catch_up::FirstSync::default(),
+            secrets: keyring_use::KeyringState::new(keyring.clone(), store.roles(), world.now()),
+            secret_copy: secret_copy::SecretCopy::new(options.region_secret.clone()),
+            expiry: expiry::ExpiryWatch::default(),
             keys: keys.clone(),
             cache: cache.clone(),
             signing_keys: Arc::new(keyring.as_ref().map(SigningKeys::of_cluster).unwrap_or_default()).into(),
@@ -359,6 +376,7 @@ impl ClusterNode {
             renewals: AtomicU64::new(0),
             exclusions: Mutex::default(),
             is_exclusion_overridden: AtomicBool::new(false),
+            is_outdated: AtomicBool::new(false),
             isolation: Mutex::default(),
             region_silence: AtomicU64::new(0),
             file_stamp: Mutex::default(),
@@ -416,26 +434,6 @@ impl ClusterNode {
         }
     }
 
-    /// Switches to another keyring, the cluster's shared secrets for rate limit keys, API keys, the cache and message signatures.
-    fn use_keyring(&self, keyring: &Keyring) {
-        self.limiter.set_cluster_seed(keyring.limit_hash_seed());
-        self.keys.set_peppers(keyring);
-        self.cache.secret.store(Arc::new(CacheSecret::of_cluster(keyring)));
-        self.signing_keys.store(Arc::new(SigningKeys::of_cluster(keyring)));
-        self.report_missing_peppers();
-        let me = self.peers.me();
-        self.peers.set_local_peer(local_node(&self.cluster_config, &self.node_config, self.generation, me.address, Some(keyring)));
-    }
-
-    fn report_missing_peppers(&self) {
-        let unverifiable = self.keys.count_unverifiable(self.world.wall_time());
-        if unverifiable > 0 {
-            let line =
-                format!("{unverifiable} API keys are refused: their pepper is not in the keyring; restore the pepper, or create new keys");
-            self.log("pepper", &line);
-        }
-    }
-
     fn environment(&self) -> Option<&MemberEnvironment> {
         self.environment.get()
     }
@@ -450,6 +448,13 @@ impl ClusterNode {
 
     fn certificate_source(&self) -> MutexGuard<'_, CertificateSource> {
         lock(&self.certificate_source)
+    }
+
+    fn tls(&self) -> Option<Arc<TlsAuthenticator>> {
+        match &*self.certificate_source() {
+            CertificateSource::None | CertificateSource::Token(_) => None,
+            CertificateSource::Cluster(tls) | CertificateSource::External(tls) => Some(tls.clone()),
+        }
     }
 
     /// Logs a line on standard error. The same line `about` the same thing is logged once a minute, and the total is limited: see

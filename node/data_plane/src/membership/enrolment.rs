@@ -11,7 +11,7 @@ mod wire;
 
 use super::{
     authority::{AuthorityError, CertificateSigner, SigningRequest},
-    tls::{CertificateNames, JoinAuthenticator, PeerAuthError, verify_chain},
+    tls::{CertificateNames, JoinAuthenticator, PeerAuthError, peer_certificate, valid_authorities, verify_chain},
 };
 use ::cluster::{
     BoxFuture, World,
@@ -80,6 +80,9 @@ pub enum EnrolRefusal {
         token: Arc<str>,
         node: Arc<str>,
     },
+    LockedOut {
+        node: Arc<str>,
+    },
     /// Another live member has the name.
     NameTaken {
         node: Arc<str>,
@@ -120,10 +123,14 @@ impl EnrolmentServer {
         if signing_request.len() > REQUEST_MAX || !is_dns_name(node) {
             return Err(EnrolRefusal::Authority(AuthorityError::Request));
         }
-        let known = self.store.region_authority(region).or_else(|| {
+        let held = || {
+            let lock_outs = self.store.keyring().map(|keyring| keyring.lock_outs().clone()).unwrap_or_default();
+            valid_authorities(self.store.region_authority(region), &lock_outs).pop()
+        };
+        let known = held().or_else(|| {
             // An operator may have created it after this node was started. If the store cannot be read, the request is refused below.
             let _ = self.store.reload();
-            self.store.region_authority(region)
+            held()
         });
         let signer = known.ok_or_else(|| EnrolRefusal::NoSigner { region: region.clone() })?;
         let keyring = self.store.keyring().ok_or(EnrolRefusal::NoKeyring)?;
@@ -134,6 +141,9 @@ impl EnrolmentServer {
                 if grant.region != *region {
                     return Err(EnrolRefusal::OtherRegion { token: grant.region.clone(), node: region.clone() });
                 }
+                if keyring.lock_outs().names.contains(node) {
+                    return Err(EnrolRefusal::LockedOut { node: node.clone() });
+                }
                 if alive(node) {
                     return Err(EnrolRefusal::NameTaken { node: node.clone() });
                 }
@@ -141,7 +151,13 @@ impl EnrolmentServer {
             }
             EnrolmentProof::Renewal { chain, signature } => {
                 self.check_renewal(request, chain, signature, authority.root(), wall)?;
-                JoinRole::Member
+                let names = CertificateNames::Cluster { cluster: self.cluster.clone() };
+                let shown = peer_certificate(chain, authority.root(), &names).map_err(EnrolRefusal::Renewal)?;
+                if !keyring.lock_outs().admits(&shown) {
+                    return Err(EnrolRefusal::Renewal(PeerAuthError::LockedOut));
+                }
+                let was_signer = keyring.lock_outs().replacement_for(&shown).is_some_and(|replaced| replaced.signers.contains(&shown.id));
+                if was_signer { JoinRole::Signer } else { JoinRole::Member }
             }
         };
         let chain = authority.sign(signing_request, node, wall)?;
@@ -186,7 +202,7 @@ impl EnrolRefusal {
     /// Whether another member, or another attempt, would refuse as well.
     pub fn is_final(&self) -> bool {
         match self {
-            Self::Token(_) | Self::OtherRegion { .. } | Self::NotOwner => true,
+            Self::Token(_) | Self::OtherRegion { .. } | Self::LockedOut { .. } | Self::NotOwner => true,
             Self::NameTaken { .. } | Self::Renewal(_) | Self::NoSigner { .. } | Self::NoKeyring | Self::Authority(_) => false,
         }
     }
@@ -364,14 +380,16 @@ pub(super) fn to_share(chance: u64) -> f64 {
 }
 
 impl EnrolledCredentials {
-    /// Stores the certificate, the keyring and the region's CA. If that fails, the node uses them until it restarts.
+    /// Stores the region's CA and the certificate. If that fails, the node uses them until it restarts.
+    pub fn save_certificate(&self, store: &NodeStore) -> Result<(), ::cluster::store::StoreError> {
+        // The CA comes first, because after a lock-out only the earlier certificate gets it again.
+        self.signer.as_ref().map_or(Ok(()), |signer| store.save_region_authority(signer)).and(store.keep_credentials(&self.credentials))
+    }
+
+    /// Also stores the keyring.
     pub fn save(&self, store: &NodeStore) -> Result<(), ::cluster::store::StoreError> {
-        let kept = [
-            store.keep_credentials(&self.credentials),
-            store.keep_keyring(&self.keyring),
-            self.signer.as_ref().map_or(Ok(()), |signer| store.save_region_authority(signer)),
-        ];
-        kept.into_iter().collect()
+        store.hold_keyring(&self.keyring);
+        self.save_certificate(store)
     }
 }
 
@@ -399,6 +417,7 @@ impl fmt::Display for EnrolRefusal {
             Self::Token(refusal) => write!(f, "{refusal}"),
             Self::OtherRegion { token, node } => write!(f, "the join token is for region `{token}`, and the node is in region `{node}`"),
             Self::NameTaken { node } => write!(f, "another node is called `{node}`; every node needs a name of its own"),
+            Self::LockedOut { node } => write!(f, "the name `{node}` is locked out for good; give the node another one"),
             Self::Renewal(distrust) => write!(f, "{distrust}; it can no longer be renewed"),
             Self::NotOwner => f.write_str("the certificate that is to be renewed belongs to another node"),
             Self::NoSigner { region } => write!(f, "no node here may sign for region `{region}`"),

@@ -3,7 +3,7 @@
 use super::{
     authority::{AuthorityError, CertificateSigner},
     region_secret::{RegionSecret, RegionSecretError},
-    tls::{CertificateNames, CredentialsError, TlsAuthenticator},
+    tls::{CertificateNames, CredentialsError, TlsAuthenticator, valid_authorities},
 };
 use crate::protocol::tls::ReadFile;
 use ::cluster::{
@@ -89,21 +89,18 @@ impl JoinMethod {
                 key: Secret::new(text(&files.identity.key)?),
                 roots: text(&files.ca)?.into(),
             };
-            let keyring = cluster.secrets.as_ref().ok_or(JoinMethodError::NoKeyring)?.reveal().parse().map_err(JoinMethodError::Keyring)?;
+            let mut keyring =
+                cluster.secrets.as_ref().ok_or(JoinMethodError::NoKeyring)?.reveal().parse().map_err(JoinMethodError::Keyring)?;
+            if store.keyring().is_some_and(|stored| stored.has_history()) {
+                keyring = store.keyring_at_start(&keyring);
+                store.hold_keyring(&keyring);
+            }
             return certified(CertificateNames::External, credentials, keyring, node, world);
         }
         let names = CertificateNames::Cluster { cluster: cluster.name.clone() };
         if let Some(secret) = &cluster.authority {
             let secret = secret.reveal().parse().and_then(|secret: RegionSecret| secret.for_region(&cluster.name, &node.region));
-            let RegionSecret { authority, keyring } = secret.map_err(JoinMethodError::RegionSecret)?;
-            let own = CertificateSigner::open(&cluster.name, &authority)
-                .and_then(|signer| signer.issue_first(&node.name, world.wall_time()))
-                .map_err(JoinMethodError::Authority)?;
-            // With them the node renews its certificate, and lets others join. If they cannot be stored, that has to wait for the next start.
-            let _ = store.save_region_authority(&authority);
-            let _ = store.keep_keyring(&keyring);
-            let _ = store.keep_credentials(&own);
-            return certified(names, own, keyring, node, world);
+            return with_region_secret(secret.map_err(JoinMethodError::RegionSecret)?, &cluster.name, node, store, world);
         }
         let token = given.or(cluster.token.as_ref());
         let stored = store.credentials().map(|credentials| {
@@ -112,7 +109,7 @@ impl JoinMethod {
             let outdated = matches!(method, Err(JoinMethodError::Credentials(CredentialsError::Expired | CredentialsError::NotYetValid)));
             // A node that can sign for its region creates a new certificate itself, however long it was off or however wrong its clock
             // was.
-            let Some(signer) = store.region_authority(&node.region) else { return method };
+            let Some(signer) = valid_authorities(store.region_authority(&node.region), keyring.lock_outs()).pop() else { return method };
             if !outdated {
                 return method;
             }
@@ -140,6 +137,38 @@ impl JoinMethod {
     }
 }
 
+/// Starts from a region's secret. What the node has stored may be later, after a rotation or a lock-out.
+fn with_region_secret(
+    secret: RegionSecret,
+    cluster: &Arc<str>,
+    node: &config::NodeConfig,
+    store: &NodeStore,
+    world: &Arc<dyn World>,
+) -> Result<JoinMethod, JoinMethodError> {
+    let names = CertificateNames::Cluster { cluster: cluster.clone() };
+    let stored = store.credentials().filter(|stored| secret.authority.chain.ends_with(&*stored.roots));
+    if stored.is_none() {
+        // Any stored keyring is of another cluster.
+        store.hold_keyring(&secret.keyring);
+    }
+    let keyring = store.keyring_at_start(&secret.keyring);
+    store.hold_keyring(&keyring);
+    let held = store.region_authority(&node.region).into_iter().chain([secret.authority.clone()]);
+    let authority = valid_authorities(held, keyring.lock_outs()).pop().unwrap_or(secret.authority);
+    // With it the node renews its certificate, and lets others join. A failed write is repeated with the next one.
+    let _ = store.save_region_authority(&authority);
+
+    // A lock-out that this node has missed admits only the certificate that it had.
+    let known = stored.filter(|stored| stored.chain.ends_with(&*authority.chain));
+    if let Some(method) = known.and_then(|known| certified(names.clone(), known, keyring.clone(), node, world).ok()) {
+        return Ok(method);
+    }
+    let own = CertificateSigner::open(cluster, &authority).and_then(|signer| signer.issue_first(&node.name, world.wall_time()));
+    let own = own.map_err(JoinMethodError::Authority)?;
+    let _ = store.keep_credentials(&own);
+    certified(names, own, keyring, node, world)
+}
+
 fn certified(
     names: CertificateNames,
     credentials: Credentials,
@@ -149,6 +178,7 @@ fn certified(
 ) -> Result<JoinMethod, JoinMethodError> {
     let own = names != CertificateNames::External;
     let tls = TlsAuthenticator::new(world.clone(), names, &credentials).map_err(JoinMethodError::Credentials)?;
+    tls.set_lock_outs(keyring.lock_outs());
     let identity = tls.identity();
     let named = |node: &str, region: &Option<Arc<str>>| region.as_ref().map_or(node.to_string(), |region| format!("{node}` in `{region}"));
     if identity.node != node.name || identity.region.as_ref().is_some_and(|region| *region != node.region) {

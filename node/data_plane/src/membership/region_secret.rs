@@ -1,6 +1,6 @@
 //! The secret of a region: the region's CA, and the keyring that all nodes of the cluster share.
 //!
-//! A node that has it in its configuration signs its own certificate at each start. Containers without a disk need that, because after an
+//! A node that has it in its configuration signs its own certificate. Containers without a disk need that, because after an
 //! outage of the whole region there would be no member left that could let them join.
 
 use super::authority::{AuthorityError, CertificateSigner};
@@ -14,7 +14,7 @@ use serde_json::Value;
 use std::{fmt, str::FromStr, sync::Arc, time::Duration};
 
 /// The limit on the length of a region's secret, in bytes. A usual one has about 2,500.
-const LENGTH_MAX: usize = 16 * 1024;
+const LENGTH_MAX: usize = 256 * 1024;
 
 #[derive(Clone, Debug)]
 pub struct RegionSecret {
@@ -46,6 +46,8 @@ struct RegionSecretJson {
     key: String,
     life_seconds: u64,
     keyring: Value,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    keyring_history: Option<String>,
 }
 
 impl RegionSecret {
@@ -63,13 +65,15 @@ impl RegionSecret {
 
     /// Returns the whole region secret as JSON, including the private key of the region's CA and the cluster's keyring.
     pub fn reveal(&self) -> Secret {
+        let (keys, keyring_history) = self.keyring.reveal_apart();
         let written = RegionSecretJson {
             version: 1,
             region: self.authority.region.clone(),
             chain: self.authority.chain.clone(),
             key: self.authority.key.reveal().to_string(),
             life_seconds: self.authority.life.as_secs(),
-            keyring: serde_json::from_str(self.keyring.reveal().reveal()).expect("a keyring is written as JSON"),
+            keyring: serde_json::from_str(keys.reveal()).expect("a keyring is written as JSON"),
+            keyring_history,
         };
         Secret::new(serde_json::to_string(&written).expect("text and numbers are JSON"))
     }
@@ -95,7 +99,8 @@ impl FromStr for RegionSecret {
                 key: Secret::new(read.key),
                 life: Duration::from_secs(read.life_seconds),
             },
-            keyring: read.keyring.to_string().parse().map_err(RegionSecretError::Keyring)?,
+            keyring: Keyring::from_parts(read.keyring.to_string().as_bytes(), read.keyring_history.as_deref().map(str::as_bytes))
+                .map_err(RegionSecretError::Keyring)?,
         })
     }
 }

@@ -6,10 +6,12 @@
 //! In TLS 1.3 the connecting side may consider the connection open before its certificate was checked. So each side first sends its
 //! result as a line of text: both know at once whether the connection is accepted, and why not.
 
+mod chain;
 mod expiring;
 mod names;
 mod peer_auth_error;
 
+pub use chain::{authority_id, peer_certificate, valid_authorities, validities};
 pub use names::CertificateNames;
 pub use peer_auth_error::PeerAuthError;
 
@@ -17,6 +19,8 @@ use crate::protocol::tls::{ordered_chain, plain_pem};
 use ::cluster::{
     BoxFuture, BoxStream, World,
     join_token::AuthorityHash,
+    keyring::{LockOuts, PeerCertificate},
+    lock,
     peer_authenticator::{PeerAuthenticator, PeerIdentity},
     store::Credentials,
 };
@@ -38,8 +42,8 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
 use std::{
     fmt, io,
-    sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    sync::{Arc, Mutex},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -54,18 +58,25 @@ const ALPN: &[u8] = b"shoal-peer";
 /// The limit on the line in which a peer sends its handshake result, in bytes.
 const VERDICT_MAX: usize = 200;
 
+/// How long a node believes that it is locked out. It dials about every ten seconds, and is told again.
+const REFUSAL_LASTS: Duration = Duration::from_secs(30);
+
 /// Authenticates peers by certificates. This node's certificate can be replaced while links are up: each link lasts as long as the
 /// certificates that it was opened with, and new links use the new one.
 pub struct TlsAuthenticator {
     world: Arc<dyn World>,
     names: CertificateNames,
     live: ArcSwap<TlsState>,
+    lock_outs: Arc<ArcSwap<LockOuts>>,
 }
 
 struct TlsState {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
-    identity: PeerIdentity,
+    certificate: PeerCertificate,
+    roots: Arc<str>,
+    /// When a member has last said that this certificate is locked out.
+    refused_at: Mutex<Option<Instant>>,
     validity: CertificateValidity,
 }
 
@@ -98,7 +109,7 @@ pub enum CredentialsError {
 impl TlsAuthenticator {
     pub fn new(world: Arc<dyn World>, names: CertificateNames, credentials: &Credentials) -> Result<Self, CredentialsError> {
         let live = TlsState::new(&world, &names, credentials)?;
-        Ok(Self { world, names, live: ArcSwap::from_pointee(live) })
+        Ok(Self { world, names, live: ArcSwap::from_pointee(live), lock_outs: Arc::default() })
     }
 
     /// Uses another certificate for new connections. On an error the old one stays in use.
@@ -110,7 +121,27 @@ impl TlsAuthenticator {
 
     /// Returns the node that this node's own certificate names.
     pub fn identity(&self) -> PeerIdentity {
-        self.live.load().identity.clone()
+        identity_of(&self.live.load().certificate)
+    }
+
+    pub fn certificate(&self) -> PeerCertificate {
+        self.live.load().certificate.clone()
+    }
+
+    /// Returns the trusted CAs in PEM.
+    pub fn roots(&self) -> Arc<str> {
+        self.live.load().roots.clone()
+    }
+
+    /// Refuses the peers that are locked out, also on connections that are open.
+    pub fn set_lock_outs(&self, lock_outs: &LockOuts) {
+        self.lock_outs.store(Arc::new(lock_outs.clone()));
+    }
+
+    pub fn is_locked_out(&self) -> bool {
+        let live = self.live.load();
+        let is_told = lock(&live.refused_at).is_some_and(|at| self.world.now() < at + REFUSAL_LASTS);
+        is_told || !self.lock_outs.load().admits(&live.certificate)
     }
 
     pub fn validity(&self) -> CertificateValidity {
@@ -121,25 +152,25 @@ impl TlsAuthenticator {
 impl PeerAuthenticator for TlsAuthenticator {
     fn accept(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>> {
         Box::pin(with_handshake_timeout(async move {
-            let acceptor = TlsAcceptor::from(self.live.load().server.clone());
-            let mut stream = acceptor.accept(stream).await.map_err(PeerAuthError::map_handshake_error)?;
-            let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-            let ends = certificate.and_then(|certificate| CertificateValidity::of(certificate)).map(|validity| validity.not_after);
-            let verified = certificate.map(|certificate| self.names.identity(certificate)).transpose();
+            let own = self.live.load_full();
+            let check = PeerCheck { world: &self.world, names: &self.names, lock_outs: &self.lock_outs, own: Some(&own) };
+            let mut stream = TlsAcceptor::from(own.server.clone()).accept(stream).await.map_err(PeerAuthError::map_handshake_error)?;
+            let verified = stream.get_ref().1.peer_certificates().map(|chain| check.admit(chain)).transpose();
             send_verdict(&mut stream, &verified).await?;
-            let identity = verified?;
-            read_verdict(&mut stream).await?;
-            let stream: BoxStream = Box::new(stream);
-            let stream = match ends {
-                Some(ends) => Box::new(ExpiringStream::new(stream, self.world.clone(), ends)),
-                None => stream,
-            };
-            Ok((stream, identity))
+            let peer = verified?;
+            check.read_verdict(&mut stream, peer.is_some()).await?;
+            let Some(peer) = peer else { return Ok((Box::new(stream) as BoxStream, None)) };
+            let (stream, identity) = check.watch(Box::new(stream), peer);
+            Ok((stream, Some(identity)))
         }))
     }
 
     fn connect(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, PeerIdentity)>> {
-        Box::pin(connect(&self.world, self.live.load().client.clone(), &self.names, stream))
+        Box::pin(with_handshake_timeout(async move {
+            let own = self.live.load_full();
+            let check = PeerCheck { world: &self.world, names: &self.names, lock_outs: &self.lock_outs, own: Some(&own) };
+            check.connect(own.client.clone(), stream).await
+        }))
     }
 }
 
@@ -158,7 +189,10 @@ impl PeerAuthenticator for JoinAuthenticator {
     }
 
     fn connect(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, PeerIdentity)>> {
-        Box::pin(connect(&self.world, self.client.clone(), &self.names, stream))
+        Box::pin(with_handshake_timeout(async move {
+            let check = PeerCheck { world: &self.world, names: &self.names, lock_outs: &Arc::default(), own: None };
+            check.connect(self.client.clone(), stream).await
+        }))
     }
 }
 
@@ -166,25 +200,51 @@ async fn with_handshake_timeout<T>(handshake: impl Future<Output = io::Result<T>
     tokio::time::timeout(HANDSHAKE_MAX, handshake).await.unwrap_or_else(|_| Err(PeerAuthError::Slow.into()))
 }
 
-async fn connect(
-    world: &Arc<dyn World>,
-    client: Arc<ClientConfig>,
-    names: &CertificateNames,
-    stream: BoxStream,
-) -> io::Result<(BoxStream, PeerIdentity)> {
-    with_handshake_timeout(async {
+/// The part of a handshake that follows the verification of the peer's chain.
+struct PeerCheck<'a> {
+    world: &'a Arc<dyn World>,
+    names: &'a CertificateNames,
+    lock_outs: &'a Arc<ArcSwap<LockOuts>>,
+    own: Option<&'a TlsState>,
+}
+
+impl PeerCheck<'_> {
+    async fn connect(&self, client: Arc<ClientConfig>, stream: BoxStream) -> io::Result<(BoxStream, PeerIdentity)> {
         // rustls requires a name, which is not sent. The peer is identified by its certificate.
         let server_name = ServerName::try_from("peer").expect("it is a name");
         let mut stream = TlsConnector::from(client).connect(server_name, stream).await.map_err(PeerAuthError::map_handshake_error)?;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        let ends = certificate.and_then(|certificate| CertificateValidity::of(certificate)).map(|validity| validity.not_after);
-        let verified = certificate.ok_or(PeerAuthError::Nameless).and_then(|certificate| names.identity(certificate));
-        read_verdict(&mut stream).await?;
+        let verified = self.admit(stream.get_ref().1.peer_certificates().unwrap_or_default());
+        self.read_verdict(&mut stream, verified.is_ok()).await?;
         send_verdict(&mut stream, &verified).await?;
-        let (identity, ends) = (verified?, ends.ok_or(PeerAuthError::Nameless)?);
-        Ok((Box::new(ExpiringStream::new(Box::new(stream), world.clone(), ends)) as BoxStream, identity))
-    })
-    .await
+        Ok(self.watch(Box::new(stream), verified?))
+    }
+
+    /// Returns the peer's certificate and its end.
+    fn admit(&self, chain: &[CertificateDer<'_>]) -> Result<(PeerCertificate, SystemTime), PeerAuthError> {
+        let peer = chain::read(chain, self.own.map_or("", |own| &own.roots), self.names)?;
+        let ends = CertificateValidity::of(&chain[0]).ok_or(PeerAuthError::Nameless)?.not_after;
+        if self.lock_outs.load().admits(&peer) { Ok((peer, ends)) } else { Err(PeerAuthError::LockedOut) }
+    }
+
+    /// Only a member is believed that this node is locked out.
+    async fn read_verdict(&self, stream: &mut (impl AsyncReadExt + Unpin), is_member: bool) -> io::Result<()> {
+        let verdict = read_verdict(stream).await;
+        if let (Err(error), Some(own), true) = (&verdict, self.own, is_member)
+            && matches!(PeerAuthError::from_io_error(error), Some(PeerAuthError::Refused { why }) if why.ends_with(peer_auth_error::LOCKED_OUT))
+        {
+            *lock(&own.refused_at) = Some(self.world.now());
+        }
+        verdict
+    }
+
+    fn watch(&self, stream: BoxStream, (peer, expires): (PeerCertificate, SystemTime)) -> (BoxStream, PeerIdentity) {
+        let identity = identity_of(&peer);
+        (Box::new(ExpiringStream { stream, world: self.world.clone(), expires, peer, lock_outs: self.lock_outs.clone() }), identity)
+    }
+}
+
+fn identity_of(certificate: &PeerCertificate) -> PeerIdentity {
+    PeerIdentity { node: certificate.node.clone(), region: certificate.region.clone() }
 }
 
 /// Sends whether this side accepts the other's certificate.
@@ -236,7 +296,7 @@ impl TlsState {
         if wall < validity.not_before {
             return Err(CredentialsError::NotYetValid);
         }
-        let identity = names.identity(&chain[0]).map_err(CredentialsError::Name)?;
+        let own = chain::read(&chain, &credentials.roots, names).map_err(CredentialsError::Name)?;
         let certified = CertifiedKey::new(chain, key);
         match certified.keys_match() {
             Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => {}
@@ -258,7 +318,14 @@ impl TlsState {
 
         let verifier = Arc::new(RootVerifier { roots, algorithms: provider.signature_verification_algorithms });
         let client = client(world, provider, verifier).with_client_cert_resolver(certificate);
-        Ok(Self { server: Arc::new(server), client: Arc::new(with_peer_options(client)), identity, validity })
+        Ok(Self {
+            server: Arc::new(server),
+            client: Arc::new(with_peer_options(client)),
+            certificate: own,
+            roots: credentials.roots.clone(),
+            refused_at: Mutex::default(),
+            validity,
+        })
     }
 }
 
@@ -416,6 +483,11 @@ fn roots(pem: &str) -> Option<RootCertStore> {
 }
 
 impl CertificateValidity {
+    /// Whether no more than a tenth of the time is left, and no more than `notice`.
+    pub fn is_ending(self, notice: Duration, wall: SystemTime) -> bool {
+        wall + notice.min(self.not_after.duration_since(self.not_before).unwrap_or_default() / 10) >= self.not_after
+    }
+
     fn of(certificate: &[u8]) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let validity = parsed.validity();

@@ -31,7 +31,7 @@ use config::{EndpointProtocol, EndpointTls, KubernetesConfig};
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::Full;
 use serde_json::Value;
-use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::HashMap, fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
 /// How long a request may take, or the start of a watch.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,6 +48,20 @@ pub struct ApiServer {
     pub token: PathBuf,
     /// PEM file with the server's CA.
     pub ca: PathBuf,
+}
+
+/// The directory in which the kubelet mounts the credentials of a pod's service account.
+pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+impl ApiServer {
+    /// Returns the API server of the pod that has these variables.
+    pub fn of_pod(environment: &HashMap<String, String>) -> Option<Self> {
+        let variable = |name: &str| environment.get(name).filter(|value| !value.is_empty());
+        let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+        let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+        let [token, ca] = ["token", "ca.crt"].map(|name| PathBuf::from(SERVICE_ACCOUNT).join(name));
+        Some(Self { url: format!("https://{host}:{port}").into(), token, ca })
+    }
 }
 
 impl From<&KubernetesConfig> for ApiServer {

@@ -32,7 +32,7 @@ pub(crate) trait AcmeGroup: Serialize + DeserializeOwned {
 /// An encrypted private key that only nodes of the cluster can read. Listings of replicated records leave out the ciphertext, `sealed`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SealedKey {
-    pepper: String,
+    pub(super) pepper: String,
     sealed: String,
 }
 

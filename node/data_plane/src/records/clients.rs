@@ -352,7 +352,10 @@ pub fn revoke_key(records: &ReplicatedRecords, id: &str, context: &ChangeContext
         return unchanged(over, |record| changed_key(records, record));
     }
     let before = key_record(records, id, context)?;
-    apply_edits(records, vec![end_of(&before, context)], before.id, |record| changed_key(records, record))
+    // A later import looks for the key under its alias, which is known only as long as the key's content is kept.
+    let alias = ApiKeyId::parse(id).and_then(|id| records.keys.get(id)?.alias()).map(|alias| alias.record_id());
+    let ends = [before.id].into_iter().chain(alias).map(|id| RecordEdit { id, ..end_of(&before, context) });
+    apply_edits(records, ends.collect(), before.id, |record| changed_key(records, record))
 }
 
 pub fn change_client(

@@ -6,7 +6,7 @@ use actors::runtime::background_task::BackgroundTask;
 use bytes::Bytes;
 use cluster::{
     BoxFuture, WorkQueue, offload_in_order,
-    replica::{LostEdit, Record, RecordId, RecordKind, hour_of},
+    replica::{LostEdit, Record, RecordId, RecordKind, SteadyClock, hour_of},
     store::{RECORDS_FILE, StoreError},
 };
 use config::ColdCollect as _;
@@ -38,13 +38,19 @@ impl BackgroundTask for RecordWriter {
     fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
         Box::pin(async move {
             let (records, world) = (&self.0, &self.0.world);
-            let mut hour = 0;
+            let (mut hour, mut clock) = (0, SteadyClock::default());
             loop {
                 let begun = hour_of(world.wall_time());
                 let is_new_hour = begun != std::mem::replace(&mut hour, begun);
+                let is_steady = clock.read(world.now(), world.wall_time());
                 let mut writing = pin!(offload_in_order(&**world, WorkQueue::RecordStore, {
                     let records = records.clone();
-                    move || records.write_batch(is_new_hour)
+                    move || {
+                        if is_new_hour {
+                            records.remove_expired(is_steady);
+                        }
+                        records.write_batch()
+                    }
                 }));
                 let more = match timeout(HANGS_AFTER, &mut writing).await {
                     Ok(more) => more,
@@ -120,11 +126,8 @@ impl RecordState {
 
 impl ReplicatedRecords {
     /// Stores some of the replicated records that are not on the disk yet. Returns whether there are more that the disk may take. Blocks.
-    pub(super) fn write_batch(&self, remove_expired: bool) -> bool {
+    pub(super) fn write_batch(&self) -> bool {
         let _at_work = self.write_lock();
-        if remove_expired {
-            self.remove_expired();
-        }
         let WriteBatch { records, lost, mut forgotten } = self.state().next_batch();
         if records.is_empty() && lost.is_empty() && forgotten.is_empty() {
             return false;
@@ -196,9 +199,10 @@ impl ReplicatedRecords {
         }
     }
 
-    fn remove_expired(&self) {
+    fn remove_expired(&self, is_clock_steady: bool) {
+        let _at_work = self.write_lock();
         let mut state = self.state();
-        let (changed, forgotten) = state.replica.remove_expired(self.world.wall_time());
+        let (changed, forgotten) = state.replica.remove_expired(self.world.wall_time(), is_clock_steady);
         // The next entry shows whether that made enough space.
         self.is_audit_full.fetch_and(changed.iter().all(|(_, left)| left.is_some()), Relaxed);
         let ids = || changed.iter().map(|(id, _)| *id);

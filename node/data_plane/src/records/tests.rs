@@ -93,7 +93,7 @@ fn records_of_other_nodes_are_stored_until_the_disk_is_full() {
     for batch in batches(&sent, usize::MAX) {
         assert_eq!(records.merge_batch(&batch).changed.len(), sent.len());
     }
-    while records.write_batch(false) {}
+    while records.write_batch() {}
     assert!(matches!(records.last_error(), Some(StoreError::Full { .. })));
     assert_eq!(small.read().map(|stored| stored.len()), Ok(WRITTEN_AT_ONCE));
     let kept = sent.iter().filter(|record| records.is_durable(record.id, record.stamp())).count();
@@ -132,7 +132,7 @@ fn a_slow_disk_delays_no_read_and_no_merge_and_loses_no_record() {
         let written = writing.join().expect("it ends").expect("there is room");
         assert_eq!(written[0].groups.keys().copied().collect::<Vec<_>>(), [1, 2, 3], "the record that was merged during the write stays");
     });
-    while records.write_batch(false) {}
+    while records.write_batch() {}
     assert!(records.is_durable(sent[0].id, sent[0].stamp()));
     assert_eq!(records_on(&store).root(), records.root());
 }
@@ -151,9 +151,9 @@ fn an_edit_that_lost_is_stored_after_a_backup_has_released_the_file() {
     for batch in batches(&sent, usize::MAX).iter() {
         records.merge_batch(batch);
     }
-    assert!(!records.write_batch(false), "it tries again later");
+    assert!(!records.write_batch(), "it tries again later");
     assert_eq!((records.with_replica(|replica| replica.lost().count()), records.last_error()), (1, None));
     store.2.store(false, Relaxed);
-    records.write_batch(false);
+    records.write_batch();
     assert_eq!(records_on(&store).with_replica(|replica| replica.lost().count()), 1);
 }

@@ -1,7 +1,10 @@
 //! The admin API paths for the members of the cluster.
 
-use super::{AdminPage, CLUSTER, LIST, NODE, get, operations, post};
-use api::members::{GoneMembers, JoinRequest, LeaveRequest};
+use super::{ADMINS, AdminPage, CLUSTER, LIST, NODE, get, operations, post};
+use api::{
+    keyring::{LockOutRequest, RotationRequest},
+    members::{GoneMembers, JoinRequest, LeaveRequest},
+};
 
 pub(super) fn pages() -> Vec<AdminPage> {
     vec![
@@ -38,6 +41,20 @@ pub(super) fn pages() -> Vec<AdminPage> {
                 .body::<GoneMembers>()
                 .status(202)]),
             ..NODE
+        },
+        AdminPage {
+            path: "/v1/cluster/rotate",
+            operations: operations([
+                post("rotateSecret", "Rotates a secret on all members.", |request, _| request.rotate_secret()).body::<RotationRequest>()
+            ]),
+            ..ADMINS
+        },
+        AdminPage {
+            path: "/v1/cluster/lock-out",
+            operations: operations([
+                post("lockOut", "Locks a node out for good.", |request, _| request.lock_out()).body::<LockOutRequest>()
+            ]),
+            ..ADMINS
         },
         AdminPage {
             path: "/v1/views",

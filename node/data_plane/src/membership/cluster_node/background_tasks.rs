@@ -91,7 +91,11 @@ impl BackgroundTask for ClusterBackgroundTask {
                 ClusterTask::Membership => cluster_node.run_gossip().await,
                 ClusterTask::Records => cluster_node.sync_records().await,
                 ClusterTask::Course => cluster_node.apply_membership().await,
-                ClusterTask::Memory => cluster_node.update_store().await,
+                ClusterTask::Memory => tokio::select! {
+                    biased;
+                    why = cluster_node.update_store() => why,
+                    never = cluster_node.maintain_keyring() => match never {},
+                },
                 ClusterTask::News => tokio::join!(cluster_node.publish_own_info(), cluster_node.report_suspect_endpoints()).0,
                 ClusterTask::Places => cluster_node.sync_places().await,
                 ClusterTask::Cache => match tokio::join!(cluster_node.spread_purges(), cluster_node.connect_cache_peers()).0 {},

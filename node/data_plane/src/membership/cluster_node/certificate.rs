@@ -16,11 +16,11 @@ use crate::{
 use cluster::{
     BoxFuture, BoxStream,
     join_token::{JoinToken, JoinTokenRefusal},
-    keyring::{KeyPurpose, Keyring},
+    keyring::Keyring,
     lock, offload,
     peer_authenticator::{PeerAuthenticator, PeerIdentity},
     peers::{self, PeerCallError, Reason},
-    store::{Credentials, NODE_FILE, RegionAuthority},
+    store::{Credentials, RegionAuthority},
 };
 use config::strip_bom;
 use serde_json::{Value, json};
@@ -43,10 +43,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The longest sleep while waiting for a certificate's renewal time. The wall clock is then read again, because an operator may have
 /// changed it.
-const SLEEP_MAX: Duration = Duration::from_secs(60);
+const SLEEP_MAX: Duration = Duration::from_secs(10);
 
 /// How long a node that has a certificate tries to join again with a token, before it checks whether that is still necessary.
 const REJOIN_MAX: Duration = Duration::from_secs(30);
+
+/// The pause after a failed renewal: if a new link or a lock-out is a reason to hurry, and at most.
+const RETRY_SOON: Duration = Duration::from_secs(2);
+const RETRY_MAX: Duration = Duration::from_secs(60);
 
 impl ClusterNode {
     pub(super) async fn certify(self: Arc<Self>) -> String {
@@ -90,7 +94,8 @@ impl ClusterNode {
         let tls = Arc::new(tls);
         // However long joining took, this node has none of the cluster's records yet.
         self.environment().inspect(|environment| environment.records.start_catching_up(CatchUpReason::Joined));
-        self.use_keyring(&enrolled.keyring);
+        tls.set_lock_outs(enrolled.keyring.lock_outs());
+        self.replace_keyring(|_| Some(enrolled.keyring.clone()));
         self.authenticator.set(tls.clone());
         *self.certificate_source() = CertificateSource::Cluster(tls);
         self.seek_now.notify_one();
@@ -116,7 +121,8 @@ impl ClusterNode {
             return self.log("certificate", &format!("the new certificate cannot be used: {error}"));
         }
         *self.spare_token() = None;
-        self.use_keyring(&enrolled.keyring);
+        self.replace_keyring(|ours| ours.map(|ours| enrolled.keyring.merged(ours)));
+        self.peers.dial_again();
         self.log("join", &format!("{} has joined {} again", self.node_config.name, self.cluster_config.name));
         self.save_enrolment(enrolled, Some(number)).await;
     }
@@ -129,7 +135,10 @@ impl ClusterNode {
         let verified = self.store.keyring().map(|keyring| token.verify(&keyring, claims.authority, self.world.wall_time()).map(|_| ()));
         let linked = self.peers.links().len();
         let refused = self.peers.failed_links().iter().filter(|peer| peer.refused == Some(Reason::Secrets)).count();
-        linked == 0 || refused > linked || matches!(verified, Some(Err(JoinTokenRefusal::UnknownKey(_))))
+        self.tls().is_some_and(|tls| tls.is_locked_out())
+            || linked == 0
+            || refused > linked
+            || matches!(verified, Some(Err(JoinTokenRefusal::UnknownKey(_))))
     }
 
     fn spare_token(&self) -> MutexGuard<'_, Option<JoinToken>> {
@@ -140,28 +149,44 @@ impl ClusterNode {
     async fn renew(&self, tls: &TlsAuthenticator) {
         let chance = self.world.random_u64();
         loop {
-            let due = renewal_due(tls.validity(), self.world.wall_time(), chance);
+            let due =
+                if self.has_replaced_issuer(tls) { Duration::ZERO } else { renewal_due(tls.validity(), self.world.wall_time(), chance) };
+            if !due.is_zero() {
+                self.note_renewal(None);
+            }
             tokio::select! {
                 biased;
                 () = self.keyring_mismatch.notified() => return self.refresh_keyring(tls).await,
+                () = self.secrets.lock_outs_changed.notified() => continue,
                 () = tokio::time::sleep(due.min(SLEEP_MAX)) => {}
             }
             if due <= SLEEP_MAX {
                 break;
             }
         }
+        let mut links = self.peers.changes();
         let Err(why) = self.renew_certificate(tls).await else { return };
+        self.note_renewal(Some(&why));
         self.log("certificate", &format!("the certificate could not be renewed: {why}; it is valid until {}", expiry(tls)));
         let before = tls.validity();
-        let mut pause = pin!(tokio::time::sleep(renewal_retry_delay(before, self.world.wall_time())));
+        let longest = if self.has_replaced_issuer(tls) { RETRY_SOON } else { RETRY_MAX };
+        let mut pause = pin!(tokio::time::timeout(renewal_retry_delay(before, self.world.wall_time()).min(longest), async {
+            // A new link may lead to a signer.
+            tokio::time::sleep(RETRY_SOON).await;
+            links.changed().await
+        }));
         // A peer with other secrets refuses this node again and again, which must not lead to more renewal requests.
         while tls.validity() == before {
             tokio::select! {
                 biased;
                 () = self.keyring_mismatch.notified() => self.refresh_keyring(tls).await,
-                () = &mut pause => return,
+                _ = &mut pause => return,
             }
         }
+    }
+
+    fn has_replaced_issuer(&self, tls: &TlsAuthenticator) -> bool {
+        self.keyring().is_some_and(|keyring| keyring.lock_outs().replacement_for(&tls.certificate()).is_some())
     }
 
     /// Counts a renewal and adds its event. Call it before waiting for the disk, so that the counter rises together with the expiry metric.
@@ -173,23 +198,22 @@ impl ClusterNode {
     }
 
     async fn renew_certificate(&self, tls: &TlsAuthenticator) -> Result<(), String> {
-        if let Some(signer) = self.store.region_authority(&self.node_config.region) {
+        if let Some(signer) = self.own_authority() {
             return self.sign_own_renewal(tls, &signer).await;
         }
         let credentials = self.store.credentials().ok_or("the current certificate is not stored")?;
         let client = EnrolmentClient::for_renewal(&self.cluster_config.name, &credentials, self.world.wall_time())
             .map_err(|error| error.to_string())?;
         let grant = self.request_renewal(&client).await?;
-        let mut enrolled = client.accept(grant, self.world.wall_time()).map_err(|error: EnrolError| error.to_string())?;
-        // The signer may not have the latest keys of a rotation yet, so the keyring of this node is replaced only by one that adds keys.
-        if let Some(ours) = self.store.keyring()
-            && (!enrolled.keyring.includes(&ours) || ours.includes(&enrolled.keyring) || !enrolled.keyring.has_only_newer_keys_than(&ours))
-        {
-            enrolled.keyring = ours;
-        }
+        let enrolled = client.accept(grant, self.world.wall_time()).map_err(|error: EnrolError| error.to_string())?;
         tls.replace(&enrolled.credentials).map_err(|error| error.to_string())?;
         self.count_renewal(tls);
-        self.use_keyring(&enrolled.keyring);
+        // The signer may not have the latest keys of a rotation yet, so the keyring of this node is replaced only by one that adds keys.
+        let theirs = &enrolled.keyring;
+        self.replace_keyring(|ours| {
+            let adds_keys = |ours: &&Keyring| theirs.includes(ours) && !ours.includes(theirs) && theirs.has_only_newer_keys_than(ours);
+            ours.filter(adds_keys).map(|ours| theirs.merged(ours))
+        });
         self.save_enrolment(enrolled, None).await;
         Ok(())
     }
@@ -219,35 +243,10 @@ impl ClusterNode {
         Err(last)
     }
 
-    /// Uses a keyring that an operator has changed in this node's store while it runs.
-    pub(super) async fn reload_keyring(&self) {
-        if !matches!(&*self.certificate_source(), CertificateSource::Cluster(_)) {
-            return;
-        }
-        let Some(folder) = self.node_config.state_dir.clone() else { return };
-        let store = self.store.clone();
-        let before = self.store.keyring();
-        let disk = self.world.disk();
-        let stamped = *self.file_stamp();
-        let looked = offload(&*self.world, move || {
-            let stamp = disk.stamp(&folder.join(NODE_FILE)).ok();
-            // The content at the start is known. Opening the file without need could block a command of an operator.
-            let changed = stamped.is_some() && stamp != stamped;
-            // If an operator is writing at this moment, the next check reads the file.
-            if !changed || store.reload().is_ok() { stamp } else { stamped }
-        });
-        let looked = looked.await;
-        *self.file_stamp() = looked;
-        if let Some(keyring) = self.store.keyring().filter(|keyring| before.as_ref() != Some(keyring)) {
-            self.use_keyring(&keyring);
-            self.log("keyring", &format!("the keyring has changed and is in use: {}", keys(&keyring)));
-        }
-    }
-
     /// Stores the certificate and keyring, and the number of the token that they were requested with.
     async fn save_enrolment(&self, enrolled: EnrolledCredentials, token: Option<u64>) {
         let store = self.store.clone();
-        let keep = move || enrolled.save(&store).and(token.map_or(Ok(()), |token| store.save_join_token_number(token)));
+        let keep = move || enrolled.save_certificate(&store).and(token.map_or(Ok(()), |token| store.save_join_token_number(token)));
         if let Err(error) = offload(&*self.world, keep).await {
             self.log("memory", &format!("the certificate is not stored: {error}"));
         }
@@ -308,10 +307,7 @@ impl ClusterNode {
 
     /// Expiry of this node's certificate.
     pub fn certificate_ends(&self) -> Option<SystemTime> {
-        match &*self.certificate_source() {
-            CertificateSource::None | CertificateSource::Token(_) => None,
-            CertificateSource::Cluster(tls) | CertificateSource::External(tls) => Some(tls.validity().not_after),
-        }
+        Some(self.tls()?.validity().not_after)
     }
 }
 
@@ -372,16 +368,6 @@ impl PeerAuthenticator for OutgoingJoinAuthenticator {
     }
 }
 
-/// Lists the ids of the keys in a keyring.
-fn keys(keyring: &Keyring) -> String {
-    let rings = [KeyPurpose::Hash, KeyPurpose::Pepper, KeyPurpose::Token].map(|purpose| {
-        let used = keyring.active_key_id(purpose);
-        let others: String = keyring.ids(purpose).filter(|id| *id != used).map(|id| format!(" and {id} held")).collect();
-        format!("{purpose} {used} in use{others}")
-    });
-    rings.join(", ")
-}
-
 /// Removes the digits of a line, so that lines that differ only in numbers count as the same.
 fn gist(line: &str) -> String {
     line.chars().filter(|c| !c.is_ascii_digit()).collect()
@@ -405,30 +391,12 @@ fn format_date(time: SystemTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster::keyring::SecretKey;
 
     #[test]
     fn times_are_logged_as_dates() {
         for (seconds, expected) in [(0, "1970-01-01 00:00:00 UTC"), (1_795_539_909, "2026-11-24 17:05:09 UTC")] {
             assert_eq!(format_date(UNIX_EPOCH + Duration::from_secs(seconds)), expected);
         }
-    }
-
-    #[test]
-    fn each_step_of_a_rotation_has_its_own_log_line() {
-        let mut keyring = Keyring::new([1, 2, 3].map(|seed| SecretKey::new([seed; 32])));
-        let before = keyring.active_key_id(KeyPurpose::Token);
-        let mut lines = vec![keys(&keyring)];
-        let added = keyring.add(KeyPurpose::Token, SecretKey::new([9; 32])).expect("there is room");
-        lines.push(keys(&keyring));
-        assert!(lines[1].ends_with(&format!("token {before} in use and {added} held")), "{}", lines[1]);
-        keyring.activate(KeyPurpose::Token, added).expect("it is held");
-        lines.push(keys(&keyring));
-        keyring.remove(KeyPurpose::Token, before).expect("it is not used");
-        lines.push(keys(&keyring));
-        lines.sort();
-        lines.dedup();
-        assert_eq!(lines.len(), 4, "{lines:?}");
     }
 
     #[test]

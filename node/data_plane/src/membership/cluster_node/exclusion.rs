@@ -2,7 +2,13 @@
 
 use super::ClusterNode;
 use crate::telemetry::problems::{FoundProblems, ProblemKind};
-use cluster::{exclusion::RefusedNode, gossip::Membership as _, lock, peers::Side};
+use cluster::{
+    exclusion::RefusedNode,
+    gossip::Membership as _,
+    lock,
+    peers::{Reason, Refusal, Side, refusal},
+    replica::OldRevocation,
+};
 use std::sync::atomic::Ordering::Relaxed;
 
 impl ClusterNode {
@@ -10,6 +16,29 @@ impl ClusterNode {
         let is_ready = self.environment().is_some_and(|environment| environment.status.is_ready());
         let view = self.gossip.view();
         if is_ready { lock(&self.exclusions).side(&view, self.is_linked.load(Relaxed)) } else { Side::default() }
+    }
+
+    /// Refuses a link over which this node might bring revoked keys back.
+    pub(super) fn check_state(&self, peer: &str, theirs: Option<OldRevocation>) -> Result<(), Refusal> {
+        let Some(environment) = self.environment() else { return Ok(()) };
+        let records = &environment.records;
+        let has_missed = |theirs: OldRevocation| {
+            records.with_replica(|replica| {
+                let is_fetching = self.first_sync.is_pending() && (records.is_blank() || replica.latest_change() > theirs.stamp);
+                !is_fetching && replica.has_missed(theirs, records.wall())
+            })
+        };
+        // A new node names no revocation, and would pass the keys on.
+        let is_known = self.is_outdated.load(Relaxed) && environment.status.is_refused();
+        if !is_known && (theirs <= records.old_revocation() || !theirs.is_some_and(has_missed)) {
+            return Ok(());
+        }
+        self.is_outdated.store(true, Relaxed);
+        let me = self.node_name();
+        let why = format!(
+            "{me} has missed revocations over 400 days ago, and cannot link to {peer}: empty its `state_dir`, and let it join again"
+        );
+        Err(refusal(Reason::Outdated, why))
     }
 
     pub(super) fn update_exclusion(&self) {
@@ -41,6 +70,9 @@ impl ClusterNode {
 
     /// Returns why the cluster refuses this node, if it does.
     fn own_exclusion(&self) -> Option<String> {
+        if self.tls().is_some_and(|tls| tls.is_locked_out()) {
+            return Some("its certificate is locked out; if another node was meant, start this one with a new join token or Secret".into());
+        }
         let view = self.has_refusals().then(|| self.operator_view())?;
         lock(&self.exclusions).of_this_node(&view, self.is_linked.load(Relaxed)).map(|refusal| refusal.message.clone())
     }

@@ -8,6 +8,8 @@ pub struct JoinOptions {
     /// Whether peers connect without authentication: `--insecure-dev`.
     pub insecure_dev: bool,
     pub token: Option<Secret>,
+    /// The Secret that `[cluster] authority` comes from, if the node may update it.
+    pub region_secret: Option<super::KubernetesSecret>,
     /// Extra time that other members get to answer.
     pub extra_answer_time: Duration,
 }

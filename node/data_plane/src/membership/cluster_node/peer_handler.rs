@@ -1,8 +1,8 @@
 //! Handles what peers send: frames, questions about members, and certificate requests. Also sends gossip over the links.
 
 use super::{
-    ClusterNode, document_pages, drain_orders, issuer_keys, purge_messages, queue_orders, quota_fetch, record_search, record_sync,
-    session_refreshes, suspect_endpoints, usage_peers,
+    ClusterNode, document_pages, drain_orders, issuer_keys, keyring_survey, keyring_sync, purge_messages, queue_orders, quota_fetch,
+    record_search, record_sync, session_refreshes, suspect_endpoints, usage_peers,
 };
 use crate::{
     membership::{
@@ -21,6 +21,7 @@ use cluster::{
         AskReply, AskRequest, EnrolReply, EnrolRequest, Exchange, Frame, LinkEndReason, LinkRefusal, PeerCallError, PeerHandler, PeerInfo,
         Reason, Refusal, Ring, Side, refusal,
     },
+    replica::OldRevocation,
     topology::next_hops,
 };
 use config::{ColdCollect as _, ColdSort as _};
@@ -96,7 +97,7 @@ impl PeerHandler for ClusterPeerHandler {
     fn on_link_refused(&self, refused: &LinkRefusal) {
         let Some(cluster_node) = self.0.upgrade() else { return };
         lock(&cluster_node.exclusions).refused(refused, cluster_node.node_name(), cluster_node.world.now());
-        if refused.reason == Reason::Secrets {
+        if refused.reason == Reason::Secrets || cluster_node.tls().is_some_and(|tls| tls.is_locked_out()) {
             cluster_node.keyring_mismatch.notify_one();
         }
         let name = refused.node.as_deref().map(|node| format!("{node} at ")).unwrap_or_default();
@@ -109,6 +110,14 @@ impl PeerHandler for ClusterPeerHandler {
 
     fn side(&self) -> Option<Side> {
         self.0.upgrade().map(|cluster_node| cluster_node.side())
+    }
+
+    fn old_revocation(&self) -> Option<OldRevocation> {
+        self.0.upgrade()?.environment()?.records.old_revocation()
+    }
+
+    fn check_state(&self, peer: &str, theirs: Option<OldRevocation>) -> Result<(), Refusal> {
+        self.0.upgrade().map_or(Ok(()), |cluster_node| cluster_node.check_state(peer, theirs))
     }
 
     fn ask(&self, from: &PeerIdentity, ask: AskRequest) -> BoxFuture<'_, AskReply> {
@@ -182,6 +191,9 @@ impl ClusterNode {
 
     /// Answers a peer's request for an API path if it is addressed to this node, and otherwise forwards it towards the addressed member.
     async fn member_page(self: &Arc<Self>, from: &str, ask: AskRequest) -> AskReply {
+        if ask.to.is_empty() && ask.path == keyring_sync::PAGE_PATH {
+            return reply_with(self.answer_keyring_message(from, &ask.query));
+        }
         if *ask.to == *self.node_config.name {
             return self.own_page(ask).await;
         }
@@ -223,6 +235,9 @@ impl ClusterNode {
         }
         if ask.path == record_sync::CONFIRMATION_PATH {
             return reply_with(self.confirmation_page(&environment.records, &ask.query).await);
+        }
+        if ask.path == keyring_survey::PAGE_PATH {
+            return reply_with(self.survey_page(&ask.query).await);
         }
         if ask.path == record_search::PAGE_PATH {
             return reply_with(record_search::page(self));

@@ -31,6 +31,8 @@ impl ClusterNode {
         self.report_missing_records(found);
         self.report_differing_records(found);
         self.report_stale_keys(found);
+        self.report_expiries(found);
+        self.report_outdated_secret(found);
 
         let matrix = VisibilityMatrix::of(&self.gossip.view());
         let is_alive = |name: &str| view.members.get(name).is_some_and(Member::is_alive);

@@ -24,7 +24,7 @@ use cluster::{
     WorkQueue,
     gossip::Membership,
     lock, offload_in_order,
-    peers::{BATCH_MAX, Frame, PeerInfo},
+    peers::{BATCH_MAX, Frame, PROTOCOL_TWO_WAY, PeerInfo},
     replica::{Record, batches, hour_of},
 };
 use config::ColdCollect as _;
@@ -213,9 +213,13 @@ impl ClusterNode {
 
     /// Merges replicated records from a peer, forwards those that are new, and sends the peer those that it lacks.
     async fn merge_records(&self, records: &Arc<ReplicatedRecords>, from: &Arc<str>, region: &str, batch: Bytes) -> BatchResult {
+        // A peer of an earlier release does not check whether its state is too old.
+        let is_unchecked = records.old_revocation().is_some()
+            && !self.first_sync.is_pending()
+            && self.peers.linked_peer(from).is_none_or(|peer| peer.protocol < PROTOCOL_TWO_WAY);
         let result = offload_in_order(&*self.world, WorkQueue::Records, {
             let records = records.clone();
-            move || records.merge_batch(&batch)
+            move || records.merge_batch(&if is_unchecked { records.without_forgotten_keys(&batch) } else { batch })
         })
         .await;
         if result.refused > 0 {

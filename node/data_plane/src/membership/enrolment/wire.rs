@@ -78,7 +78,7 @@ impl EnrolRefusal {
     /// Returns the refusal for the node that sent the request.
     pub fn to_wire(&self) -> Refusal {
         let reason = match self {
-            Self::Token(_) | Self::OtherRegion { .. } => Reason::Token,
+            Self::Token(_) | Self::OtherRegion { .. } | Self::LockedOut { .. } => Reason::Token,
             Self::NameTaken { .. } => Reason::Name,
             Self::Renewal(_) | Self::NotOwner => Reason::Untrusted,
             Self::NoSigner { .. } | Self::NoKeyring | Self::Authority(_) => Reason::Unable,

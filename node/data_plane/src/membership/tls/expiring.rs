@@ -1,10 +1,14 @@
-//! A connection that ends when the certificate of the other side expires.
+//! A connection that ends when the certificate of the other side expires or is locked out.
 //!
 //! It reads the clock at each read and write, which peers do several times a second. A peer that has renewed its certificate is linked
 //! again with the new one; the others are refused.
 
 use super::PeerAuthError;
-use ::cluster::{BoxStream, World};
+use ::cluster::{
+    BoxStream, World,
+    keyring::{LockOuts, PeerCertificate},
+};
+use arc_swap::ArcSwap;
 use std::{
     io,
     pin::Pin,
@@ -15,19 +19,20 @@ use std::{
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub(super) struct ExpiringStream {
-    stream: BoxStream,
-    world: Arc<dyn World>,
-    expires: SystemTime,
+    pub(super) stream: BoxStream,
+    pub(super) world: Arc<dyn World>,
+    pub(super) expires: SystemTime,
+    pub(super) peer: PeerCertificate,
+    pub(super) lock_outs: Arc<ArcSwap<LockOuts>>,
 }
 
 impl ExpiringStream {
-    pub(super) fn new(stream: BoxStream, world: Arc<dyn World>, expires: SystemTime) -> Self {
-        Self { stream, world, expires }
-    }
-
     fn check_expiry(&mut self) -> io::Result<Pin<&mut BoxStream>> {
         if self.world.wall_time() > self.expires {
             return Err(PeerAuthError::Expired.into());
+        }
+        if !self.lock_outs.load().admits(&self.peer) {
+            return Err(PeerAuthError::LockedOut.into());
         }
         Ok(Pin::new(&mut self.stream))
     }

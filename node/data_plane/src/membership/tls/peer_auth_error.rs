@@ -3,6 +3,9 @@
 use rustls::{AlertDescription, CertificateError};
 use std::{fmt, io, sync::Arc};
 
+/// The end of the line by which a node learns that it is locked out. Later releases have to send the same.
+pub(super) const LOCKED_OUT: &str = "is locked out";
+
 /// The error inside the `io::Error` of [`super::TlsAuthenticator`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerAuthError {
@@ -10,6 +13,7 @@ pub enum PeerAuthError {
     OtherAuthority,
     Expired,
     NotYetValid,
+    LockedOut,
     /// The peer's certificate is for a cluster with another name.
     OtherCluster {
         theirs: Arc<str>,
@@ -87,6 +91,7 @@ impl fmt::Display for PeerAuthError {
         match self {
             Self::OtherAuthority => f.write_str("its certificate is from another CA"),
             Self::Expired => f.write_str("its certificate has expired"),
+            Self::LockedOut => write!(f, "its certificate {LOCKED_OUT}"),
             Self::NotYetValid => f.write_str("its certificate is not valid yet; check the clocks"),
             Self::OtherCluster { theirs } => write!(f, "its certificate belongs to cluster `{theirs}`"),
             Self::Nameless => f.write_str("its certificate does not name a node"),

@@ -76,6 +76,9 @@ kinds! {
     RecordsFull "records_full" Problem 0 "record stores that are nearly full" "keys list";
     CertificateExpired "certificate_expired" Problem 0 "certificates that are missing or have expired" "certificates";
     RenewalFailing "renewal_failing" Problem 0 "certificates whose renewal fails" "certificates";
+    SignerMissing "signer_missing" Problem 0 "regions in which no node can sign certificates" "members";
+    AuthorityEnding "authority_ending" Problem 0 "CAs of the cluster that expire soon" "error E6016";
+    SecretOutdated "secret_outdated" Problem 10 "nodes whose configured secret lacks a rotation or a lock-out" "keyring export --help";
     RedisUnreachable "redis_unreachable" Problem 0 "features that cannot reach Redis" "limits";
     KeyVaultFailing "key_vault_failing" Problem 0 "secrets that cannot be fetched from Key Vault" "events";
     QueueUnavailable "queue_unavailable" Problem 5 "queues whose broker or files cannot be used" "queues";

@@ -1,0 +1,73 @@
+//! The stored keyring, and what a lock-out needs to know of nodes that cannot be asked.
+
+use super::{KEYRING, KEYRING_HISTORY, NodeStore, RegionAuthority, SIGNER, StoreError, hash};
+use crate::keyring::{AuthorityId, Keyring, PeerCertificate};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+const CONFIGURED: &str = "keyring-configured";
+const ROLES: &str = "roles";
+
+/// A node's certificate, and the CAs that it holds, by region.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NodeRole {
+    pub certificate: PeerCertificate,
+    pub signs: BTreeMap<Arc<str>, AuthorityId>,
+}
+
+impl NodeStore {
+    pub fn keyring(&self) -> Option<Keyring> {
+        let (keys, history) = {
+            let inner = self.inner();
+            (inner.records.get(KEYRING)?.clone(), inner.records.get(KEYRING_HISTORY).cloned())
+        };
+        self.read(KEYRING, |_| Keyring::from_parts(&keys, history.as_deref()).ok())
+    }
+
+    pub fn keep_keyring(&self, keyring: &Keyring) -> Result<(), StoreError> {
+        self.hold_keyring(keyring);
+        self.flush()
+    }
+
+    /// Changes the keyring without waiting for the disk. [`Self::flush`] stores it.
+    pub fn hold_keyring(&self, keyring: &Keyring) {
+        self.hold_keyring_with(keyring, &[]);
+    }
+
+    /// Changes the keyring and these CAs in one step.
+    pub fn hold_keyring_with(&self, keyring: &Keyring, authorities: &[RegionAuthority]) {
+        let (keys, history) = keyring.reveal_apart();
+        let history = history.or_else(|| self.inner().records.contains_key(KEYRING_HISTORY).then(|| "{}".into()));
+        let mut entries = vec![(KEYRING.into(), keys.reveal().into())];
+        entries.extend(history.map(|history| (KEYRING_HISTORY.into(), history.into())));
+        entries.extend(authorities.iter().map(|authority| (format!("{SIGNER}{}", authority.region), authority.written())));
+        self.hold(entries);
+    }
+
+    /// Whether the keyring is on the disk, or the node has no `state_dir`.
+    pub fn is_keyring_stored(&self) -> bool {
+        let inner = self.inner();
+        inner.trouble == Some(StoreError::NoStateDir) || ![KEYRING, KEYRING_HISTORY].iter().any(|name| inner.unwritten.contains(*name))
+    }
+
+    /// Returns the keyring for a start with this one in the configuration. It replaces the stored one only if it has changed since the
+    /// last start, and never undoes a change that was made for the whole cluster.
+    pub fn keyring_at_start(&self, configured: &Keyring) -> Keyring {
+        let mark = hash(CONFIGURED, configured.reveal().reveal().as_bytes());
+        let is_unchanged = self.read(CONFIGURED, |bytes| Some(bytes == mark)).unwrap_or_default();
+        self.hold([(CONFIGURED.into(), mark.into())]);
+        match self.keyring() {
+            Some(stored) if is_unchanged => stored.merged(configured),
+            Some(stored) => configured.merged(&stored),
+            None => configured.clone(),
+        }
+    }
+
+    pub fn roles(&self) -> BTreeMap<Arc<str>, NodeRole> {
+        self.read(ROLES, |bytes| serde_json::from_slice(bytes).ok()).unwrap_or_default()
+    }
+
+    pub fn keep_roles(&self, roles: &BTreeMap<Arc<str>, NodeRole>) -> Result<(), StoreError> {
+        self.write(ROLES, serde_json::to_vec(roles).expect("texts and numbers are JSON"))
+    }
+}

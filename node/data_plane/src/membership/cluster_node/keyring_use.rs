@@ -1,0 +1,223 @@
+//! The keyring that this node uses: applies its changes, stores them, and moves API keys to the active pepper.
+
+use super::{CertificateSource, ClusterNode, local_node};
+use crate::{cache::key::CacheSecret, membership::tls::valid_authorities, queues::SigningKeys};
+use cluster::{
+    WorkQueue,
+    keyring::{KeyId, KeyPurpose, Keyring},
+    lock, offload, offload_in_order,
+    store::{NODE_FILE, NodeRole, RegionAuthority},
+};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
+
+pub(super) const TICK: Duration = Duration::from_secs(1);
+
+/// Keys move this long after a pepper became active. By then, a peer has either got the pepper or lost its link.
+const MOVE_DELAY: Duration = Duration::from_secs(15);
+const MOVED_PER_TICK: usize = 1_000;
+
+/// How often this node checks whether its records still need a pepper that the cluster has removed.
+const REMOVED_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(super) struct KeyringState {
+    in_use: Mutex<KeyringInUse>,
+    /// What other nodes have last said of themselves.
+    pub(super) roles: Mutex<BTreeMap<Arc<str>, NodeRole>>,
+    pub(super) unsent: Notify,
+    pub(super) unstored: Notify,
+    pub(super) lock_outs_changed: Notify,
+}
+
+struct KeyringInUse {
+    keyring: Option<Keyring>,
+    pepper_since: Instant,
+    /// Peppers that the cluster has removed. A node that was away needs them until it has the records of the keys that have moved.
+    removed: Vec<KeyId>,
+}
+
+impl KeyringState {
+    pub(super) fn new(keyring: Option<Keyring>, roles: BTreeMap<Arc<str>, NodeRole>, now: Instant) -> Self {
+        let in_use = Mutex::new(KeyringInUse { keyring, pepper_since: now, removed: Vec::new() });
+        Self { in_use, roles: Mutex::new(roles), unsent: Notify::new(), unstored: Notify::new(), lock_outs_changed: Notify::new() }
+    }
+}
+
+impl ClusterNode {
+    pub(super) fn keyring(&self) -> Option<Keyring> {
+        lock(&self.secrets.in_use).keyring.clone()
+    }
+
+    /// Returns the CAs with which this node may sign.
+    pub(super) fn authorities(&self) -> Vec<RegionAuthority> {
+        self.keyring().map(|keyring| valid_authorities(self.store.region_authorities(), keyring.lock_outs())).unwrap_or_default()
+    }
+
+    pub(super) fn own_authority(&self) -> Option<RegionAuthority> {
+        self.authorities().into_iter().find(|authority| authority.region == *self.region())
+    }
+
+    /// Switches to the keyring that `change` makes of the current one. Returns whether that is another.
+    pub(super) fn replace_keyring(&self, change: impl FnOnce(Option<&Keyring>) -> Option<Keyring>) -> bool {
+        let tls = self.tls();
+        let mut in_use = lock(&self.secrets.in_use);
+        let Some(keyring) = change(in_use.keyring.as_ref()).filter(|next| in_use.keyring.as_ref() != Some(next)) else { return false };
+        // First, so that no locked-out node sees the new keys.
+        tls.inspect(|tls| tls.set_lock_outs(keyring.lock_outs()));
+        let previous = in_use.keyring.replace(keyring.clone());
+        let before = previous.as_ref().unwrap_or(&keyring);
+        let is_shared = |purpose| before.changed_at(purpose) != keyring.changed_at(purpose);
+        if is_shared(KeyPurpose::Pepper) {
+            in_use.removed.extend(before.ids(KeyPurpose::Pepper));
+        }
+        in_use.removed.retain(|id| keyring.get(KeyPurpose::Pepper, *id).is_none());
+        if before.active_key_id(KeyPurpose::Pepper) != keyring.active_key_id(KeyPurpose::Pepper) {
+            in_use.pepper_since = self.world.now();
+        }
+        self.store.hold_keyring(&keyring);
+        self.limiter.set_cluster_seed(keyring.limit_hash_seed());
+        self.keys.set_peppers_and_keep(&keyring, &in_use.removed);
+        self.cache.secret.store(Arc::new(CacheSecret::of_cluster(&keyring)));
+        self.signing_keys.store(Arc::new(SigningKeys::of_cluster(&keyring)));
+        let me = local_node(&self.cluster_config, &self.node_config, self.generation, self.peers.me().address, Some(&keyring));
+        match KeyPurpose::ALL.into_iter().any(is_shared) {
+            true => self.peers.update_local_peer(me),
+            false => self.peers.set_local_peer(me),
+        }
+        drop(in_use);
+
+        if before.lock_outs() != keyring.lock_outs() {
+            self.secrets.lock_outs_changed.notify_one();
+        }
+        self.secrets.unsent.notify_one();
+        self.secrets.unstored.notify_one();
+        if previous.is_some() {
+            self.log("keyring", &format!("the keyring has changed and is in use: {}", keys(&keyring)));
+        }
+        self.report_missing_peppers();
+        true
+    }
+
+    pub(super) fn report_missing_peppers(&self) {
+        let unverifiable = self.keys.count_unverifiable(self.world.wall_time());
+        if unverifiable > 0 {
+            let line =
+                format!("{unverifiable} API keys are refused: their pepper is not in the keyring; restore the pepper, or create new keys");
+            self.log("pepper", &line);
+        }
+    }
+
+    /// Uses a keyring that an operator has changed in this node's store while it runs.
+    pub(super) async fn reload_keyring(&self) {
+        if !matches!(&*self.certificate_source(), CertificateSource::Cluster(_)) {
+            return;
+        }
+        let Some(folder) = self.node_config.state_dir.clone() else { return };
+        let store = self.store.clone();
+        let disk = self.world.disk();
+        let stamped = *self.file_stamp();
+        let looked = offload(&*self.world, move || {
+            let stamp = disk.stamp(&folder.join(NODE_FILE)).ok();
+            // The content at the start is known. Opening the file without need could block a command of an operator.
+            let changed = stamped.is_some() && stamp != stamped;
+            // If an operator is writing at this moment, the next check reads the file.
+            if !changed || store.reload().is_ok() { stamp } else { stamped }
+        });
+        let looked = looked.await;
+        *self.file_stamp() = looked;
+        self.replace_keyring(|ours| Some(self.store.keyring()?.merged(ours?)));
+    }
+
+    pub(super) async fn maintain_keyring(&self) -> Infallible {
+        if matches!(*self.certificate_source(), CertificateSource::None) {
+            return std::future::pending().await;
+        }
+        let peppers = async { tokio::join!(self.move_used_keys(), self.drop_removed_peppers()) };
+        tokio::join!(self.sync_keyring(), self.store_keyring(), self.update_secret_copy(), self.watch_signers(), peppers).0
+    }
+
+    async fn store_keyring(&self) {
+        loop {
+            if timeout(TICK, self.secrets.unstored.notified()).await.is_ok() || !self.store.is_keyring_stored() {
+                let (store, roles) = (self.store.clone(), lock(&self.secrets.roles).clone());
+                // This also writes the keyring. A failure is among the node's problems.
+                let _ = offload(&*self.world, move || store.keep_roles(&roles)).await;
+            }
+        }
+    }
+
+    async fn move_used_keys(&self) {
+        while let Some(environment) = self.environment() {
+            sleep(TICK).await;
+            let is_due = self.world.now() >= lock(&self.secrets.in_use).pepper_since + MOVE_DELAY;
+            let mut moves = if is_due { self.keys.take_moves(MOVED_PER_TICK) } else { Vec::new() };
+            if moves.is_empty() {
+                continue;
+            }
+            // After a rotation by hand, there may be members of a release that would not find an imported key.
+            if self.keyring().and_then(|keyring| keyring.changed_at(KeyPurpose::Pepper)).is_none() {
+                moves.retain(|(id, _)| self.keys.get(*id).is_some_and(|key| !key.is_imported));
+            }
+            let (records, rotated) = (environment.records.clone(), self.pepper_rotated_at());
+            self.send_records(&offload_in_order(&*self.world, WorkQueue::Records, move || records.move_keys(moves, rotated)).await);
+        }
+    }
+
+    pub(super) fn pepper_rotated_at(&self) -> std::time::SystemTime {
+        let wall = self.world.wall_time();
+        self.keyring().and_then(|keyring| keyring.changed_at(KeyPurpose::Pepper)).map_or(wall, |at| at.min(wall))
+    }
+
+    async fn drop_removed_peppers(&self) {
+        loop {
+            let removed = lock(&self.secrets.in_use).removed.clone();
+            sleep(REMOVED_CHECK_INTERVAL).await;
+            if !removed.is_empty() && self.keys.keys_needing(&removed, self.world.wall_time()).is_empty() {
+                let mut in_use = lock(&self.secrets.in_use);
+                in_use.removed.retain(|id| !removed.contains(id));
+                in_use.keyring.as_ref().inspect(|keyring| self.keys.set_peppers_and_keep(keyring, &in_use.removed));
+            }
+        }
+    }
+}
+
+/// Lists the ids of the keys in a keyring.
+fn keys(keyring: &Keyring) -> String {
+    let rings = [KeyPurpose::Hash, KeyPurpose::Pepper, KeyPurpose::Token].map(|purpose| {
+        let used = keyring.active_key_id(purpose);
+        let others: String = keyring.ids(purpose).filter(|id| *id != used).map(|id| format!(" and {id} held")).collect();
+        format!("{purpose} {used} in use{others}")
+    });
+    rings.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cluster::keyring::SecretKey;
+
+    #[test]
+    fn each_step_of_a_rotation_has_its_own_log_line() {
+        let mut keyring = Keyring::new([1, 2, 3].map(|seed| SecretKey::new([seed; 32])));
+        let before = keyring.active_key_id(KeyPurpose::Token);
+        let mut lines = vec![keys(&keyring)];
+        let added = keyring.add(KeyPurpose::Token, SecretKey::new([9; 32])).expect("there is room");
+        lines.push(keys(&keyring));
+        assert!(lines[1].ends_with(&format!("token {before} in use and {added} held")), "{}", lines[1]);
+        keyring.activate(KeyPurpose::Token, added).expect("it is held");
+        lines.push(keys(&keyring));
+        keyring.remove(KeyPurpose::Token, before).expect("it is not used");
+        lines.push(keys(&keyring));
+        lines.sort();
+        lines.dedup();
+        assert_eq!(lines.len(), 4, "{lines:?}");
+    }
+}

@@ -1,0 +1,94 @@
+//! `shoal cluster lock-out`: has a member lock a node out. New CAs are made here, so that no node sees the root key.
+
+use super::{
+    authority_error,
+    rotate::{print_effects, print_missing},
+};
+use crate::cli::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient};
+use api::keyring::{LockOutReport, LockOutRequest, NewAuthority};
+use config::strip_bom;
+use data_plane::membership::authority::{NODE_LIFE, RootAuthority};
+use serde_json::json;
+use std::{
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+};
+
+const PATH: &str = "/v1/cluster/lock-out";
+const KEY_MAX: u64 = 64 << 10;
+
+#[derive(clap::Args, Debug)]
+pub(in crate::cli) struct Args {
+    /// The node, as in `shoal members`.
+    name: String,
+    /// Do it. Without this, the command only says what would happen, and exits with 1.
+    #[arg(long)]
+    yes: bool,
+    /// The file with the root CA's key, or - for standard input. It is needed if the node has the CA of a region.
+    #[arg(long, value_name = "FILE")]
+    root_key: Option<PathBuf>,
+    /// Also replace the CA of this region, which the node may have got unnoticed. Can be repeated.
+    #[arg(long, value_name = "REGION")]
+    region: Vec<String>,
+    /// Confirm for a node that no member remembers that it has no CA.
+    #[arg(long, conflicts_with = "region")]
+    no_signer: bool,
+    /// Exit with 0 instead of 7 if some members have not confirmed.
+    #[arg(long)]
+    accept_missing: bool,
+    #[command(flatten)]
+    admin: AdminClient,
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+pub(super) fn lock_out(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let name = &args.name;
+    let request =
+        LockOutRequest { name: name.clone(), regions: args.region.clone(), no_signer: args.no_signer, ..LockOutRequest::default() };
+    let mut report = args.admin.order::<LockOutReport>(PATH, &json!(request), context)?;
+    print_effects(&report.effects, terminal)?;
+    if args.yes {
+        let authorities = match &args.root_key {
+            Some(file) if !report.regions.is_empty() => new_authorities(file, &report, context)?,
+            _ => Vec::new(),
+        };
+        report = args.admin.order(PATH, &json!(LockOutRequest { confirm: true, authorities, ..request }), context)?;
+    }
+    match args.output {
+        OutputFormat::Json => writeln!(terminal.out, "{:#}", report.json)?,
+        OutputFormat::Text if report.locked_out => writeln!(terminal.out, "{name} is locked out at {}", report.confirmed.join(", "))?,
+        OutputFormat::Text => {}
+    }
+    print_missing(&report.missing, terminal)?;
+    if !report.locked_out {
+        writeln!(
+            terminal.err,
+            "nothing was changed; add --yes{} to go on",
+            if report.regions.is_empty() { "" } else { " and --root-key" }
+        )?;
+        return Ok(Exit::Failed);
+    }
+    if !report.missing.is_empty() {
+        writeln!(
+            terminal.err,
+            "these members may accept {name} until they reach the others; run the command again to see whether they have"
+        )?;
+    }
+    writeln!(terminal.err, "{name} still knows the pepper and the hash key; `{} cluster rotate` replaces them", context.program)?;
+    Ok(if report.missing.is_empty() || args.accept_missing { Exit::Ok } else { Exit::TimedOut })
+}
+
+fn new_authorities(file: &Path, plan: &LockOutReport, context: &CliContext) -> Result<Vec<NewAuthority>, CliError> {
+    let key = match file == Path::new("-") {
+        true => io::read_to_string(io::stdin().take(KEY_MAX)).map(String::into_bytes),
+        false => context.world.disk().read(file),
+    };
+    let key = key.map_err(|error| authority_error(format!("{} cannot be read: {error}", file.display())))?;
+    let root = RootAuthority::read(&plan.root, strip_bom(&String::from_utf8_lossy(&key)))?;
+    let create = |region: &String| {
+        let made = root.create_region_authority(&plan.cluster, region, NODE_LIFE, context.world.wall_time())?;
+        Ok(NewAuthority { region: region.clone(), chain: made.chain.to_string(), key: made.key.reveal().into() })
+    };
+    plan.regions.iter().map(create).collect()
+}

@@ -1,0 +1,53 @@
+//! Keeps `shoal keyring` from removing a pepper that credentials need.
+
+use super::{KeyringStore, refused};
+use crate::cli::{CliContext, CliError, Terminal, cluster::rotate::dependents_table, configured_node::retry_while_in_use};
+use ::cluster::{
+    keyring::{KeyId, KeyPurpose},
+    store::{RECORDS_FILE, RecordStore},
+};
+use actors::credentials::api_keys::ApiKeyRegistry;
+use data_plane::records::pepper_moves::describe_dependents;
+
+#[derive(clap::Args, Debug)]
+pub(in crate::cli) struct PepperGuard {
+    /// Remove a pepper although credentials need it, which ends them. NUMBER is how many the command has listed.
+    #[arg(long, value_name = "NUMBER")]
+    drop_credentials: Option<usize>,
+}
+
+impl PepperGuard {
+    pub(super) fn check(
+        &self,
+        (purpose, id): (KeyPurpose, KeyId),
+        place: &KeyringStore,
+        context: &CliContext,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<(), CliError> {
+        let folder = match place {
+            _ if purpose != KeyPurpose::Pepper => return Ok(()),
+            KeyringStore::Memory(_, folder) => folder,
+            KeyringStore::File(_) if self.drop_credentials.is_some() => return Ok(()),
+            KeyringStore::File(_) => {
+                let help =
+                    "`shoal cluster rotate pepper` lists them and changes nothing; then add --drop-credentials with their number, or 0";
+                return Err(CliError {
+                    help: Some(help.into()),
+                    ..refused(format!("a file does not say which credentials need pepper {id}"))
+                });
+            }
+        };
+        let (disk, registry) = (context.world.disk(), ApiKeyRegistry::default());
+        if !disk.is_absent(&folder.join(RECORDS_FILE)) {
+            retry_while_in_use(|| RecordStore::read_shared(disk.clone(), folder, |record| registry.apply_records([record])))?;
+        }
+        let dependents = describe_dependents(&registry.keys_needing(&[id], context.world.wall_time()));
+        let count = dependents.len();
+        if count == 0 || self.drop_credentials == Some(count) {
+            return Ok(());
+        }
+        write!(terminal.err, "{}", dependents_table(&dependents))?;
+        let help = format!("they move to the new pepper when they are used or imported again; --drop-credentials {count} ends them");
+        Err(CliError { help: Some(help), ..refused(format!("pepper {id} stays, because credentials need it")) })
+    }
+}

@@ -350,7 +350,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value | humanizePercentage }} of the space for clients, API keys and the audit log is used at {{ $labels.job }}."
-          runbook: "When it is full, no key can be created or rotated. `shoal config dump` shows what uses the space. Revoked and expired keys are removed after 400 days, so create fewer keys with longer lifetimes."
+          runbook: "When it is full, no key can be created or rotated. `shoal config dump` shows what uses the space. Expired keys are removed after 7 days, and revoked or rotated ones after 400, so let short-lived keys expire."
 
       - alert: ShoalKeyVaultFailing
         expr: max by (job, secret) (shoal_key_vault_failing) == 1

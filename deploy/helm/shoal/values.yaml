@@ -12,6 +12,8 @@ regions: []
 join: []
 # How long other nodes remember a pod that stopped without leaving the cluster.
 forgetAfter: 10m
+# Whether pods write rotations and lock-outs into their region's Secret. They get a token for that alone. Needs serviceAccount.create.
+updateRegionSecret: true
 
 # Services, routes, limits and so on, as TOML. Pods apply changes without a restart.
 #   helm upgrade shoal … --set-file config=shop.toml

@@ -10,6 +10,10 @@ env:
     value: /var/lib/shoal
   - name: SHOAL_STATE_IS_TEMPORARY
     value: {{ not .Values.persistence.enabled | quote }}
+  {{- if include "shoal.updatesSecret" . }}
+  - name: SHOAL_REGION_SECRET
+    value: {{ .Release.Namespace }}/{{ $name }}-region-{{ include "shoal.region" . }}
+  {{- end }}
   # Also for `kubectl exec … -- shoal members`.
   - name: SHOAL_TOKEN
     valueFrom: {secretKeyRef: {name: {{ $name }}-admin, key: token}}

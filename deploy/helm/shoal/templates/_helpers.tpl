@@ -28,6 +28,11 @@ old kind exists, and no pod of the new one is ready. */}}
 {{- end -}}
 {{- end }}
 
+{{- /* Not empty if pods may write the region's Secret. Other pods may share an account that the chart has not made. */}}
+{{- define "shoal.updatesSecret" -}}
+{{- if and .Values.updateRegionSecret .Values.serviceAccount.create }}yes{{ end -}}
+{{- end }}
+
 {{- /* Values that are right one by one, and wrong together. */}}
 {{- define "shoal.mistakes" -}}
 {{- if and (regexMatch `(?m)^[^#\n]*(k8s://|kind *= *"kubernetes")` .Values.config) (not .Values.endpointNamespaces) }}

@@ -6,6 +6,31 @@ metadata:
   {{- include "shoal.metadata" (list . (include "shoal.account" .) (dict "annotations" .Values.serviceAccount.annotations)) | nindent 2 }}
 automountServiceAccountToken: false
 {{- end }}
+{{- if include "shoal.updatesSecret" . }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- include "shoal.metadata" (list . (printf "%s-region" $name) (dict)) | nindent 2 }}
+rules:
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get, update]
+    resourceNames: [{{ $name }}-region-{{ include "shoal.region" . }}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  {{- include "shoal.metadata" (list . (printf "%s-region" $name) (dict)) | nindent 2 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: {{ $name }}-region
+subjects:
+  - kind: ServiceAccount
+    name: {{ include "shoal.account" . }}
+    namespace: {{ .Release.Namespace }}
+{{- end }}
 {{- range .Values.endpointNamespaces }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -49,7 +49,7 @@ spec:
         {{- end }}
     spec:
       serviceAccountName: {{ include "shoal.account" . }}
-      automountServiceAccountToken: {{ or (gt (len .Values.endpointNamespaces) 0) (ne (include "shoal.servesObjects" .) "") }}
+      automountServiceAccountToken: {{ or (gt (len .Values.endpointNamespaces) 0) (ne (include "shoal.servesObjects" .) "") (ne (include "shoal.updatesSecret" .) "") }}
       # The drain, and what takes a moment after it.
       terminationGracePeriodSeconds: {{ add .Values.drain.wait .Values.drain.bound 15 }}
       securityContext:

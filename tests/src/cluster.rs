@@ -135,8 +135,13 @@ impl Cluster {
 
     /// Prepares a node that has its certificate and the keyring, and may sign certificates for its region.
     pub fn founder(&self, name: &str, region: &str) -> Seat {
+        self.founder_since(name, region, wall_time())
+    }
+
+    /// As [`Self::founder`], with a CA that was made at this time.
+    pub fn founder_since(&self, name: &str, region: &str, made: std::time::SystemTime) -> Seat {
         let seat = self.seat(name, region);
-        let signer = self.signer(region);
+        let signer = self.root.create_region_authority(&self.name, region, self.life, made).expect("an authority");
         self.enrol(&seat, &signer);
         memory(seat.state_dir()).save_region_authority(&signer).expect("it can be written");
         seat

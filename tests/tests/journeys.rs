@@ -26,6 +26,7 @@ mod journeys {
     mod ciphers;
     mod client_certificates;
     mod cluster;
+    mod cluster_expiry;
     mod cluster_failover;
     mod cluster_limits;
     mod cluster_memory;

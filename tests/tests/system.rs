@@ -59,6 +59,7 @@ mod system {
     mod released;
     mod requests;
     mod restarts;
+    mod rotations;
     mod socket_activation;
     mod tls;
     mod together;

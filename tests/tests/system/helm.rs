@@ -1,5 +1,6 @@
 //! The Helm chart, installed by `helm` in a real API server. A stand-in for the kubelet runs the pods.
 
+mod rotation;
 mod state;
 
 use serde_json::{Value, json};

@@ -7,6 +7,7 @@ a_few_seeds() {
     one_smoke_seed
     few_mixed_seeds
     "$built/shoal-sim" sweep churn --seeds 1..2 --once
+    "$built/shoal-sim" sweep years --seeds 1..1 --once
 }
 
 # It is played twice, in fresh processes: whatever goes around the World shows as a difference.
@@ -28,6 +29,7 @@ simulations() {
     stage "seeds" seeds
     stage "mixed, a whole round" mixed_seeds
     stage "churn" churn_seeds
+    stage "years" years_seeds
     stage "scenes" scenes
 }
 
@@ -68,6 +70,12 @@ mixed_seeds() {
 churn_seeds() {
     optimised_simulator
     "$optimised/debug/shoal-sim" sweep churn --seeds 1..300 --once
+}
+
+# Rotations, lock-outs and returning nodes.
+years_seeds() {
+    optimised_simulator
+    "$optimised/debug/shoal-sim" sweep years --seeds 1..100 --once
 }
 
 # What operators can have played, once or twice each.

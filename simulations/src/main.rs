@@ -65,6 +65,8 @@ enum SimCommand {
     Usage(OneSeedArgs),
     /// Run nodes that are replaced or die, with broken links, connections in one direction and slow lines
     Churn(OneSeedArgs),
+    /// Run three years with rotations, lock-outs and returning nodes, during kills and partitions
+    Years(OneSeedArgs),
     /// Run three to five nodes whose operators change documents during cuts and kills
     Documents(OneSeedArgs),
     /// Run three nodes with a change that crashes them, at load or five minutes later
@@ -288,6 +290,7 @@ fn main() -> ExitCode {
         SimCommand::Acme(one) => run_and_print(&one, scenarios::acme),
         SimCommand::Usage(one) => run_and_print(&one, scenarios::usage),
         SimCommand::Churn(one) => run_and_print(&one, scenarios::churn),
+        SimCommand::Years(one) => run_and_print(&one, scenarios::years),
         SimCommand::Concurrent(one) => run_and_print(&one, scenarios::concurrent),
         SimCommand::Documents(one) => {
             let without = one.without.clone();

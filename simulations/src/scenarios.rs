@@ -65,6 +65,8 @@ pub(crate) enum Scenario {
     Usage,
     /// Nodes that come and go, on networks that work only in part.
     Churn,
+    /// Three years with rotations, lock-outs and returning nodes.
+    Years,
     /// One to three nodes with random features, callers and operators.
     Mixed,
     /// 24 members in three regions with gossip only.
@@ -95,6 +97,7 @@ impl Scenario {
             Self::Acme,
             Self::Usage,
             Self::Churn,
+            Self::Years,
             Self::Mixed,
             Self::Membership,
             Self::Overload,
@@ -119,6 +122,7 @@ impl Scenario {
             Self::Acme => "acme",
             Self::Usage => "usage",
             Self::Churn => "churn",
+            Self::Years => "years",
             Self::Mixed => "mixed",
             Self::Membership => "membership",
             Self::Overload => "overload",
@@ -169,6 +173,7 @@ impl Scenario {
                 | Self::Acme
                 | Self::Usage
                 | Self::Churn
+                | Self::Years
                 | Self::Mixed
                 | Self::Membership
                 | Self::Overload
@@ -276,6 +281,11 @@ pub(crate) fn usage(seed: u64) -> RunResult {
 /// Runs rollouts, deaths and partial faults of the network. Only the invariants of this scenario apply.
 pub(crate) fn churn(seed: u64) -> RunResult {
     run_without_panics(|trace, _| churn::run(seed, trace))
+}
+
+/// Runs three years of a cluster, with the invariants of `churn`.
+pub(crate) fn years(seed: u64) -> RunResult {
+    run_without_panics(|trace, _| churn::run_years(seed, trace))
 }
 
 /// Runs random features together. Only the invariants of this scenario apply.

@@ -24,7 +24,14 @@ use run::ChurnRun;
 
 /// Returns a summary and the broken invariants.
 pub(super) fn run(seed: u64, trace: &Trace) -> (String, Vec<Violation>) {
-    let plan = Plan::draw(seed);
+    run_plan(seed, Plan::draw(seed), trace)
+}
+
+pub(super) fn run_years(seed: u64, trace: &Trace) -> (String, Vec<Violation>) {
+    run_plan(seed, Plan::of_years(seed), trace)
+}
+
+fn run_plan(seed: u64, plan: Plan, trace: &Trace) -> (String, Vec<Violation>) {
     trace.line(PLAN, format_args!("{plan:?}"));
     let mut run = ChurnRun::new(seed, plan, trace);
     let played = episodes::play(&mut run);

@@ -2,6 +2,7 @@
 
 mod lines;
 mod nodes;
+mod years;
 
 use super::{balancer::Affinity, files::routes, operator::ApiKey, plan::Episode, run::ChurnRun};
 use std::{rc::Rc, time::Duration};
@@ -12,6 +13,9 @@ const WATCHED_FOR: Duration = Duration::from_secs(6);
 
 pub(super) fn play(run: &mut ChurnRun) -> Result {
     install(run)?;
+    if run.plan.episode == Episode::Years {
+        return years::play(run);
+    }
     let key = start_callers(run)?;
     let victims = nodes::victims(run);
     if run.plan.tenants > 0 {
@@ -30,6 +34,7 @@ pub(super) fn play(run: &mut ChurnRun) -> Result {
         Episode::LargeDocument => lines::send_large_document(run)?,
         Episode::ManyKeys => lines::send_many_keys(run)?,
         Episode::MinorityCutOff => lines::cut_off_minority(run)?,
+        Episode::Years => unreachable!("it has its own callers"),
     }
     if run.plan.ends_with_rollout {
         run.inspect_healing()?;

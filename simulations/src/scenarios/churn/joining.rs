@@ -4,7 +4,7 @@
 
 use super::{
     files::{CLUSTER, NODES, REGIONS},
-    plan::{Joining, Plan},
+    plan::{Episode, Joining, Place, Plan},
 };
 use crate::{rng::SeededRng, scenarios::cluster::STATE, shim, world::SimWorld};
 use cluster::{
@@ -26,8 +26,16 @@ use turmoil::Result;
 
 const TOKEN_LIFE: Duration = Duration::from_secs(60 * 60);
 
+/// The life of certificates in `years`, whose clocks skip two months at a time.
+const LONG_LIFE: Duration = Duration::from_secs(400 * 24 * 60 * 60);
+
+/// The zone whose nodes get no CA with their token in `years`.
+pub(super) const MEMBER_ZONE: usize = 2;
+
 pub(super) struct ClusterSecrets {
     joining: Joining,
+    is_of_years: bool,
+    root: RootAuthority,
     authorities: Vec<RegionAuthority>,
     keyring: Keyring,
 }
@@ -36,13 +44,27 @@ impl ClusterSecrets {
     pub(super) fn create(plan: &Plan, rng: &mut SeededRng) -> Self {
         let wall = UNIX_EPOCH + shim::EPOCH;
         let root = RootAuthority::create(CLUSTER, wall).expect("the name of the cluster is valid");
-        let authority = |region| root.create_region_authority(CLUSTER, REGIONS[region], NODE_LIFE, wall).expect("its name is valid");
+        let is_of_years = plan.episode == Episode::Years;
+        let life = if is_of_years { LONG_LIFE } else { NODE_LIFE };
+        let authority = |region| root.create_region_authority(CLUSTER, REGIONS[region], life, wall).expect("its name is valid");
         let keyring = Keyring::new(array::from_fn(|_| SecretKey::new(array::from_fn(|_| rng.draw() as u8))));
-        Self { joining: plan.joining, authorities: (0..plan.regions.len()).map(authority).collect(), keyring }
+        let authorities = (0..plan.regions.len()).map(authority).collect();
+        Self { joining: plan.joining, is_of_years, root, authorities, keyring }
+    }
+
+    /// Gives later nodes the keyring and the CA of this one, as `shoal cluster token` or an updated Secret would.
+    pub(super) fn follow(&mut self, store: &NodeStore, region: usize) -> Result {
+        self.keyring = store.keyring().ok_or("a member has no keyring")?;
+        self.authorities[region] = store.region_authority(REGIONS[region]).ok_or("a signer has no CA")?;
+        Ok(())
+    }
+
+    pub(super) fn new_authority(&self, region: &str, world: &SimWorld) -> Result<RegionAuthority> {
+        Ok(self.root.create_region_authority(CLUSTER, region, LONG_LIFE, world.wall_time())?)
     }
 
     /// Writes a node's secrets to its disk, and returns the keys of `[cluster]` that name them.
-    pub(super) fn provide(&self, world: &SimWorld, node: usize, region: usize) -> Result<String> {
+    pub(super) fn provide(&self, world: &SimWorld, node: usize, Place { region, zone }: Place) -> Result<String> {
         let (authority, wall) = (&self.authorities[region], world.wall_time());
         let signer = CertificateSigner::open(CLUSTER, authority)?;
         let file = |key: &str, content: &str| {
@@ -69,12 +91,12 @@ impl ClusterSecrets {
                 String::new()
             }
             Joining::Token => {
-                // Every node signs, because any of them may be the last one of its region.
+                // Except in `years`, every node signs, because any of them may be the last one of its region.
                 let grant = JoinGrant {
                     number: node as u64,
                     authority: signer.hash(),
                     region: REGIONS[region].into(),
-                    role: JoinRole::Signer,
+                    role: if self.is_of_years && zone == MEMBER_ZONE { JoinRole::Member } else { JoinRole::Signer },
                     expires: wall + TOKEN_LIFE,
                 };
                 file("token.file", JoinToken::issue(grant, &self.keyring).reveal().reveal())

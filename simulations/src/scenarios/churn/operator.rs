@@ -53,11 +53,22 @@ impl Record {
 }
 
 impl ChurnRun {
-    pub(super) fn ask(&mut self, node: usize, method: Method, path: &str, body: Value) -> Result<(u16, Value)> {
+    /// Returns a request for the callers' host to send.
+    pub(super) fn request(
+        &self,
+        node: usize,
+        method: Method,
+        path: &str,
+        body: Value,
+    ) -> impl Future<Output = Result<(u16, bytes::Bytes)>> + use<> {
         let (address, target) = ((self.sim.lookup(NODES[node]), ADMIN_PORT).into(), path.to_owned());
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let asking = async move { AdminClient::connect(address, ADMIN_TOKEN).await?.ask(method, &target, body).await };
-        let answered = self.finish(async { timeout(PATIENCE, asking).await? })?;
+        async { timeout(PATIENCE, asking).await? }
+    }
+
+    pub(super) fn ask(&mut self, node: usize, method: Method, path: &str, body: Value) -> Result<(u16, Value)> {
+        let answered = self.finish(self.request(node, method, path, body))?;
         let (status, body) = answered.map_err(|error| format!("{} has not answered {path}: {error}", NODES[node]))?;
         Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
     }
@@ -109,7 +120,7 @@ impl ChurnRun {
     }
 
     /// Returns 64 hexadecimal digits.
-    fn random_digits(&mut self) -> String {
+    pub(super) fn random_digits(&mut self) -> String {
         [(); 4].map(|()| format!("{:016x}", self.rng.draw())).concat()
     }
 

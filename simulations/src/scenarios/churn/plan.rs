@@ -32,6 +32,8 @@ pub(super) enum Episode {
     ManyKeys,
     NeighbourDies,
     MinorityCutOff,
+    /// Three years with rotations and lock-outs. It is a scenario of its own, because it is long.
+    Years,
 }
 
 /// The episodes in the order of their seeds, each with the clusters that it may be played in.
@@ -81,6 +83,19 @@ pub(super) struct Place {
 const ZONES: usize = 3;
 
 impl Plan {
+    pub(super) fn of_years(seed: u64) -> Self {
+        Self {
+            episode: Episode::Years,
+            ends_with_rollout: false,
+            joining: if seed.is_multiple_of(3) { Joining::Authority } else { Joining::Token },
+            regions: if seed.is_multiple_of(2) { &[3, 2] } else { &[3] },
+            storage: Storage::Disks,
+            stale_ok: None,
+            keeps_share: false,
+            tenants: 0,
+        }
+    }
+
     pub(super) fn draw(seed: u64) -> Self {
         let mut rng = SeededRng::of(seed, "churn plan");
         let number = seed.saturating_sub(1) as usize;

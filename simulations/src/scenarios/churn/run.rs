@@ -52,7 +52,9 @@ pub(super) struct ChurnRun {
     pub(super) trace: Trace,
     pub(super) sim: Sim<'static>,
     pub(super) network: Network,
-    secrets: ClusterSecrets,
+    pub(super) secrets: ClusterSecrets,
+    /// How far the wall clocks of all hosts are ahead.
+    skipped: Duration,
     /// The hosts of all nodes that have ever been started.
     pub(super) hosts: Vec<Host>,
     /// The nodes that run, the oldest first.
@@ -111,6 +113,7 @@ impl ChurnRun {
             sim,
             network: Network::default(),
             secrets,
+            skipped: Duration::ZERO,
             hosts: Vec::new(),
             running: Vec::new(),
             balancer: Balancer::new(trace),
@@ -182,7 +185,8 @@ impl ChurnRun {
         let neighbours = NODES.into_iter().enumerate().map(|(other, name)| (loopback(other), self.sim.lookup(name))).collect();
         // What a node reads and writes is not traced, because the seed does not determine the keys of TLS.
         let world = SimWorld::new(NODES[node], self.seed, usize::MAX, HostNames::new(), Trace::off()).with_neighbours(neighbours);
-        let file = node_file(&self.plan, node, place, &self.secrets.provide(&world, node, place.region)?);
+        world.set_clock(self.skipped.as_micros() as i64);
+        let file = node_file(&self.plan, node, place, &self.secrets.provide(&world, node, place)?);
         world.disk().replace(Path::new(FILE), file.as_bytes())?;
         let host = Host { place, world, stop: Rc::default() };
         self.hosts.push(host.clone());
@@ -192,6 +196,41 @@ impl ChurnRun {
         self.publish_names();
         self.spawn(Rc::clone(&self.balancer).probe(node));
         Ok(node)
+    }
+
+    /// Moves all wall clocks ahead.
+    pub(super) fn skip(&mut self, time: Duration) {
+        self.skipped += time;
+        self.trace.line("operator", format_args!("day {} begins", self.skipped.as_secs() / 86_400));
+        for host in &self.hosts {
+            host.world.set_clock(self.skipped.as_micros() as i64);
+        }
+    }
+
+    /// Cuts a node's power. It keeps what it has synced.
+    pub(super) fn switch_off(&mut self, node: usize) {
+        self.trace.line("network", format_args!("{} is switched off", NODES[node]));
+        self.abandon(node);
+        self.allow(&[node], NO_RESPONSE, shim::elapsed()..shim::elapsed() + Duration::from_secs(3));
+        // turmoil drops the node's tasks, which may still write.
+        let left = self.hosts[node].world.surviving_files(Some(&mut self.rng));
+        self.sim.crash(NODES[node]);
+        self.hosts[node].world.restore_disk(left);
+    }
+
+    pub(super) fn switch_on(&mut self, node: usize) {
+        self.trace.line("network", format_args!("{} is switched on", NODES[node]));
+        self.sim.bounce(NODES[node]);
+        self.running.push(node);
+        self.publish_names();
+        self.spawn(Rc::clone(&self.balancer).probe(node));
+    }
+
+    /// Takes a node out of the balancer and of DNS, and leaves it running.
+    pub(super) fn abandon(&mut self, node: usize) {
+        self.balancer.remove(node);
+        self.running.retain(|other| *other != node);
+        self.publish_names();
     }
 
     fn publish_names(&self) {

@@ -1,6 +1,6 @@
 //! Finds what a node's state has lost since an earlier backup. A deletion leaves a tombstone, so it is no loss.
 
-use super::{Backup, PEPPER, SIGNER, record_store::RECORD, verify_checksum};
+use super::{Backup, HAD_CLIENTS, PEPPER, SIGNER, record_store::RECORD, verify_checksum};
 use crate::{
     keyring::KeyPurpose,
     replica::{Record, RecordKind},
@@ -53,6 +53,10 @@ impl Backup {
 
     pub fn has_clients(&self) -> bool {
         self.all_records().any(|record| record.kind == RecordKind::CLIENT)
+    }
+
+    pub fn has_had_clients(&self) -> bool {
+        self.node.contains_key(HAD_CLIENTS)
     }
 
     fn all_records(&self) -> impl Iterator<Item = Record> {

@@ -31,7 +31,7 @@ impl BackupJob<'_> {
         let Some(folder) = folder else { return self.compare_with(self.to, Author::ThisNode, state) };
         let own = self.compare_with_newest(folder.newest_first(self.own_name()), Author::ThisNode, state)?;
         // A node without a cluster may share the directory with unrelated ones, or have got a new name.
-        if self.here.node.cluster.is_some() || own.is_none() && !state.has_clients() {
+        if self.here.node.cluster.is_some() || own.is_none() && (!state.has_clients() || folder.incomplete(self.own_name()).next().is_some()) {
             let later = folder.newest_first(None).take_while(|file| own.is_none_or(|own| own.path != file.path));
             match self.compare_with_newest(later, if own.is_some() { Author::Peer } else { Author::Predecessor }, state) {
                 Err(BackupFailure::Loss(error)) if own.is_some() => {
@@ -66,9 +66,10 @@ impl BackupJob<'_> {
         matches!(self.compare_with(file, Author::Peer, state), Err(BackupFailure::Loss(_)))
     }
 
-    /// Returns when this state was last backed up, by the report that is a part of it.
+    /// Returns when this state was last backed up to this place, by the report that is a part of it.
     pub(super) fn last_reported(&self) -> Option<SystemTime> {
-        let made = BackupReport::read(&*self.context.world.disk(), &self.here.folder).ok()??.made?;
+        let report = BackupReport::read(&*self.context.world.disk(), &self.here.folder).ok()?;
+        let made = report.filter(|report| std::path::absolute(self.to).is_ok_and(|to| to == report.to))?.made?;
         UNIX_EPOCH.checked_add(Duration::from_secs(made.saturating_add(1)))
     }
 
@@ -96,7 +97,7 @@ impl BackupJob<'_> {
             },
             Err(BackupError::Passphrase | BackupError::Format(_)) => {
                 if author == Author::Peer
-                    || parse_time(&label.made).is_some_and(|made| state.is_older_than(made) || self.last_reported() >= Some(made))
+                    || parse_time(&label.made).is_some_and(|made| state.is_older_than(made) || !state.has_had_clients() && self.last_reported() >= Some(made))
                 {
                     return Ok(true);
                 }
@@ -104,7 +105,8 @@ impl BackupJob<'_> {
             }
             Err(_) => return Ok(false),
         };
-        let help = format!("{}; if nothing is missed, repeat the backup with --accept-loss", self.way_back(file));
+        let other = if author == Author::Predecessor { format!("that is a backup of node `{}`; to take its place, ", label.node) } else { String::new() };
+        let help = format!("{other}{}; if nothing is missed, repeat the backup with --accept-loss", self.way_back(file));
         Err(BackupFailure::Loss(CliError { help: Some(help), ..refused(message) }))
     }
 

@@ -92,12 +92,15 @@ impl BackupJob<'_> {
         self.print(&backup, &BackupSummary::new(&file, bytes, label, &backup), terminal)?;
         if let (Some(keep), Some(folder)) = (self.args.keep, folder) {
             let others = folder.newest_first(self.own_name()).filter(|other| other.path != file);
-            // An earlier release may have saved an empty state as the latest backup.
-            let has_clients = backup.has_clients();
-            let mut replaced = others
-                .skip(usize::from(keep) - 1)
-                .filter(|old| has_clients || self.args.accept_loss || !self.has_more_than(&old.path, &backup));
-            replaced.try_for_each(|old| self.remove(&old.path))?;
+            for old in others.skip(usize::from(keep) - 1) {
+                // An earlier release may have saved an empty state as the latest backup.
+                if self.args.accept_loss || !self.has_more_than(&old.path, &backup) {
+                    self.remove(&old.path)?;
+                } else {
+                    let path = old.path.display();
+                    writeln!(terminal.err, "{path} stays until you delete it, because it has what the state lacks").map_err(CliError::from)?;
+                }
+            }
         }
         Ok(made)
     }

@@ -15,6 +15,7 @@ pub(super) struct Reporter<'a> {
     state_dir: Option<PathBuf>,
     /// The report of this command before it has a result.
     blank: BackupReport,
+    accepts_loss: bool,
     context: &'a CliContext,
 }
 
@@ -28,7 +29,7 @@ impl<'a> Reporter<'a> {
         let state_dir = if is_reported { here.map(|here| here.folder.clone()).or_else(of_environment) } else { None };
         let to = std::path::absolute(to).unwrap_or_else(|_| to.into());
         let blank = BackupReport { to, is_scheduled, every_s, since: seconds(context.world.wall_time()), ..BackupReport::default() };
-        Self { state_dir, blank, context }
+        Self { state_dir, blank, accepts_loss: args.accept_loss, context }
     }
 
     /// Without a result, it only says that backups are expected.
@@ -38,7 +39,9 @@ impl<'a> Reporter<'a> {
         disk.keep_owner_of(folder);
         // A damaged report is replaced.
         let before = BackupReport::read(&*disk, folder).unwrap_or_default();
-        if let Some(report) = next_report(before.clone(), &self.blank, result).filter(|report| before.as_ref() != Some(report))
+        let is_accepted = self.accepts_loss && self.blank.is_scheduled && matches!(result, Some(Ok(_)));
+        let kept = before.clone().map(|it| if is_accepted { BackupReport { loss: None, ..it } } else { it });
+        if let Some(report) = next_report(kept, &self.blank, result).filter(|report| before.as_ref() != Some(report))
             && let Err(error) = report.write(&*disk, folder)
         {
             writeln!(terminal.err, "`shoal status` will not know of this backup, because {} cannot be written: {error}", folder.display())?;

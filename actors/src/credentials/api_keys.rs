@@ -77,6 +77,8 @@ pub struct ApiKeyRegistry {
     peppers: ArcSwap<Vec<Pepper>>,
     /// The keys of an old pepper that were used, with their hashes under the active one.
     moved: Mutex<BTreeMap<ApiKeyId, MovedHash>>,
+    /// Whether imported keys move too. After a rotation by hand, there may be members of a release that would not find them.
+    moves_imported: AtomicBool,
     /// The ids of imported keys that have moved to another pepper, by the id that their new hash begins with.
     aliases: RwLock<BTreeMap<ApiKeyId, ApiKeyId>>,
     /// The fast keyed hash that recognises API keys which were verified before. Its coefficients are derived from the first pepper (a
@@ -145,6 +147,7 @@ impl Default for ApiKeyRegistry {
             clients: Mutex::default(),
             peppers: ArcSwap::default(),
             moved: Mutex::default(),
+            moves_imported: AtomicBool::new(false),
             aliases: RwLock::default(),
             short: OnceLock::new(),
             has_imported: AtomicBool::new(false),

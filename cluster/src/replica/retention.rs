@@ -5,7 +5,7 @@
 //! A tombstone keeps a node that was away from bringing the record back. Of those whose time is over, the newest stays. A node that lacks
 //! it may have missed the earlier ones too, and must not be linked.
 
-use super::{API_KEY_TERMS_GROUP, LOST_KEPT, LostEdit, Record, RecordId, RecordKind, Replica};
+use super::{API_KEY_TERMS_GROUP, LOST_KEPT, LostEdit, Record, RecordGroup, RecordId, RecordKind, Replica};
 use crate::hybrid_clock::Hlc;
 use bytes::Bytes;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -21,6 +21,8 @@ pub const ENDED_KEPT_FOR: Duration = DAY.saturating_mul(400);
 
 /// How long a key is kept after the expiry that it was created with.
 const EXPIRED_KEPT_FOR: Duration = DAY.saturating_mul(7);
+
+const RETIRES: &[u8] = br#""retires":"#;
 
 /// How long a clock has to run without a jump, or how old a stamp has to be, to be believed.
 pub const CLOCK_TRUSTED_AFTER: Duration = DAY.saturating_mul(3);
@@ -180,7 +182,9 @@ fn revocation(record: &Record) -> Option<(SystemTime, OldRevocation)> {
         _ if record.kind == RecordKind::CLIENT || record.kind.lasts().is_some() => return None,
         Some(end) => (end.stamp, end.stamp.wall_time()),
         None => {
-            let terms = record.groups.get(&API_KEY_TERMS_GROUP).filter(|it| record.kind == RecordKind::API_KEY && !it.before.is_empty())?;
+            // An import may have copied the terms of a rotated key into a new record.
+            let is_changed = |terms: &RecordGroup| !terms.before.is_empty() || terms.content.windows(RETIRES.len()).any(|it| it == RETIRES);
+            let terms = record.groups.get(&API_KEY_TERMS_GROUP).filter(|it| record.kind == RecordKind::API_KEY && is_changed(it))?;
             (terms.stamp, record.expires()?.max(terms.stamp.wall_time()))
         }
     };

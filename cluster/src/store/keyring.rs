@@ -13,6 +13,9 @@ const ROLES: &str = "roles";
 pub struct NodeRole {
     pub certificate: PeerCertificate,
     pub signs: BTreeMap<Arc<str>, AuthorityId>,
+    /// The last CA of each region that any node of this name has held. Its peers keep track of that.
+    #[serde(default)]
+    pub signed: BTreeMap<Arc<str>, AuthorityId>,
 }
 
 impl NodeStore {

@@ -1,11 +1,7 @@
 mod known_peers;
 
 use super::*;
-use crate::{
-    FileStamp,
-    inputs::input_size,
-    keyring::{Keyring, SecretKey},
-};
+use crate::{FileStamp, inputs::input_size, keyring::Keyring};
 use config::Secret;
 use proptest::prelude::*;
 use std::{

@@ -56,6 +56,8 @@ pub struct LockOutRequest {
     pub regions: Vec<String>,
     /// Says of a node that no member remembers that it has no CA.
     pub no_signer: bool,
+    /// Whether to lock out a node that has joined under this name since an earlier lock-out.
+    pub again: bool,
     /// A new CA for each region that the reply without `confirm` lists.
     pub authorities: Vec<NewAuthority>,
 }

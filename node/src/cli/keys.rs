@@ -342,6 +342,11 @@ pub(super) fn keys(verb: &Verb, context: &CliContext, terminal: &mut Terminal<'_
             print_secret(&made, *output, terminal)?;
         }
         Verb::Revoke { id, missing, admin, output } => {
+            // The text of an imported key does not contain its id.
+            let verify =
+                || admin.submit::<ApiKeyVerdict>(Method::POST, "/v1/apikeys/verify", &ShownApiKey { key: id.as_str().into() }, context);
+            let found = if actors::credentials::api_keys::ApiKeyId::parse(id).is_none() { verify()?.content.id } else { None };
+            let id = found.as_ref().unwrap_or(id);
             let revoked = admin.remove::<ChangedApiKey>(&format!("{}?wait=cluster", at(id)), context)?;
             print_change("revoked", &revoked, &revoked.notes, *output, terminal)?;
             return missing.exit_status(revoked.notes.held_by.as_ref(), terminal);

@@ -52,7 +52,11 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
     says(&b, "cluster rotate hash", 1, "quotas are refilled").await;
     says(&b, "cluster rotate hash --yes", 0, "is complete").await;
     says(&c, "cluster rotate token --yes", 0, "is complete").await;
-    says(&a, "cluster rotate pepper --yes", 0, "--drop-credentials 2").await;
+    fs::write(folder.path().join("keys.csv"), "key,client\na-key-of-another-gateway,old\n").expect("a file");
+    says(&a, "keys import keys.csv --source old", 0, "1 new").await;
+    says(&a, "cluster rotate pepper --yes", 0, "--drop-credentials 3").await;
+    says(&a, "keys import keys.csv --source old", 0, "").await;
+    assert_eq!(a.order("GET /v1/apikeys?client=old", "").await.json()["items"].as_array().map(Vec::len), Some(1), "it keeps its id");
 
     let stolen_token = c.run(&current, &["cluster", "token"]).await;
     says(&c, "cluster lock-out c --yes", 1, "another member").await;
@@ -85,10 +89,14 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
     load.abort();
     assert!(load.await.is_err_and(|ended| ended.is_cancelled()), "a request has failed");
 
-    b.kill().await;
+    b.stop().await;
+    says(&a, "cluster rotate hash --yes", 1, "b has not confirmed").await;
     a.kill().await;
     a.start(&current, None).await;
     assert_eq!([status_of(&busy, a.main()).await, status_of(&idle, a.main()).await], [204, 401]);
+    assert_eq!(status_of("a-key-of-another-gateway", a.main()).await, 204);
+    says(&a, "keys revoke a-key-of-another-gateway --accept-missing", 0, "revoked").await;
+    assert_eq!(status_of("a-key-of-another-gateway", a.main()).await, 401);
     says(&a, "cluster rotate token --yes", 1, "b has not confirmed").await;
     says(&a, "cluster lock-out c", 7, "not confirmed by b").await;
 }

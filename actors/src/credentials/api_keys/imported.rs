@@ -26,7 +26,7 @@ pub const IMPORTED_ENV: &str = "imported";
 /// The id and HMAC of an API key imported from another gateway. Both depend on the pepper (cluster secret) that they were made with.
 pub struct ImportedApiKey {
     pub id: ApiKeyId,
-    pepper: KeyId,
+    pub pepper: KeyId,
     hash: [u8; 32],
 }
 
@@ -85,7 +85,13 @@ impl ApiKeyRegistry {
     /// Returns the id and HMAC that the imported API key with this SHA-256 has under each pepper (cluster secret), the active pepper first.
     /// Empty while the node has no pepper.
     pub fn imported_key(&self, sha256: &[u8; 32]) -> Vec<ImportedApiKey> {
-        self.peppers.load().iter().filter_map(|pepper| self.imported_with(pepper, sha256)).collect()
+        let mut all: Vec<_> = self.peppers.load().iter().filter_map(|pepper| self.imported_with(pepper, sha256)).collect();
+        // A key that can move keeps its id, so that an operator's commands still reach it.
+        let held = all.iter().filter_map(|imported| self.get(imported.id)).min_by_key(|key| key.terms.retires.is_some());
+        if let Some(held) = held.filter(|key| !key.ended && self.moves_imported.load(Relaxed)) {
+            all[0].id = held.id;
+        }
+        all
     }
 
     /// Whether a header value is an imported API key, valid or not. Imported keys have no fixed format, so [`contains_api_key`] cannot

@@ -11,7 +11,10 @@ use cluster::{
     keyring::{KeyId, KeyPurpose, Keyring},
     lock,
 };
-use std::{sync::Arc, time::SystemTime};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::SystemTime,
+};
 
 #[derive(Clone)]
 pub(super) struct Pepper {
@@ -75,6 +78,7 @@ impl ApiKeyRegistry {
         if let Some(pepper) = peppers.first() {
             self.short.get_or_init(|| ShortHash::new(&pepper.key));
         }
+        self.moves_imported.store(keyring.changed_at(KeyPurpose::Pepper).is_some(), Relaxed);
         self.peppers.store(Arc::new(peppers));
         for key in self.all().filter(|key| key.pepper != used) {
             key.remember_proof(0);
@@ -85,6 +89,7 @@ impl ApiKeyRegistry {
     #[cold]
     pub(super) fn note_move(&self, key: &ApiKey, signed: &[u8]) {
         if let [active, others @ ..] = &self.peppers.load()[..]
+            && (!key.is_imported || self.moves_imported.load(Relaxed))
             && others.iter().any(|pepper| pepper.is_old && pepper.id == key.pepper)
         {
             lock(&self.moved).insert(key.id, MovedHash { from: key.hash, pepper: active.id, to: hmac::sign(&active.key, signed) });

@@ -229,8 +229,8 @@ pub struct ClusterNode {
     exclusions: Mutex<Exclusions>,
     /// Whether an operator has made this node ready although the cluster refuses it.
     is_exclusion_overridden: AtomicBool,
-    /// Whether this node's state has been found to be older than a peer's tombstones.
-    is_outdated: AtomicBool,
+    /// What has shown this node's state to be older than a peer's tombstones.
+    missed_revocation: Mutex<Option<cluster::replica::OldRevocation>>,
     isolation: Mutex<IsolationState>,
     /// How long `isolation` has lasted, in milliseconds, for requests to read.
     region_silence: AtomicU64,
@@ -376,7 +376,7 @@ impl ClusterNode {
             renewals: AtomicU64::new(0),
             exclusions: Mutex::default(),
             is_exclusion_overridden: AtomicBool::new(false),
-            is_outdated: AtomicBool::new(false),
+            missed_revocation: Mutex::default(),
             isolation: Mutex::default(),
             region_silence: AtomicU64::new(0),
             file_stamp: Mutex::default(),

@@ -29,9 +29,14 @@ impl<'a> LockOutPlan<'a> {
         self.before.names.contains(&self.name) || !self.own.is_empty() && !self.own.iter().any(|role| self.before.admits(&role.certificate))
     }
 
+    /// Whether the node has joined under a name that an earlier lock-out has left free.
+    pub(super) fn is_successor(&self) -> bool {
+        !self.own.is_empty() && !self.is_done() && self.before.regions.values().any(|replaced| replaced.locked_out == self.name)
+    }
+
     /// Returns the regions that need a new CA, with those that the operator has named.
     pub(super) fn regions(&self, named: &[String]) -> BTreeSet<Arc<str>> {
-        let held = self.own.iter().flat_map(|role| &role.signs).filter(|(region, authority)| self.before.may_sign(region, authority));
+        let held = self.own.iter().flat_map(|role| &role.signed).filter(|(region, authority)| self.before.may_sign(region, authority));
         let is_replaced = |region: &str| self.is_done() && self.before.regions.get(region).is_some_and(|it| it.locked_out == self.name);
         // The member that had a new CA may have lost it before any other got it.
         let has_signer = |region| self.others.iter().filter_map(|role| role.signs.get(region)).any(|it| self.before.may_sign(region, it));

@@ -75,6 +75,8 @@ struct TlsState {
     client: Arc<ClientConfig>,
     certificate: PeerCertificate,
     roots: Arc<str>,
+    /// The first end among the CAs of its chain.
+    issuer_ends: Option<SystemTime>,
     /// When a member has last said that this certificate is locked out.
     refused_at: Mutex<Option<Instant>>,
     validity: CertificateValidity,
@@ -126,6 +128,10 @@ impl TlsAuthenticator {
 
     pub fn certificate(&self) -> PeerCertificate {
         self.live.load().certificate.clone()
+    }
+
+    pub fn issuer_ends(&self) -> Option<SystemTime> {
+        self.live.load().issuer_ends
     }
 
     /// Returns the trusted CAs in PEM.
@@ -297,6 +303,7 @@ impl TlsState {
             return Err(CredentialsError::NotYetValid);
         }
         let own = chain::read(&chain, &credentials.roots, names).map_err(CredentialsError::Name)?;
+        let issuer_ends = chain[1..].iter().filter_map(|it| Some(CertificateValidity::of(it)?.not_after)).min();
         let certified = CertifiedKey::new(chain, key);
         match certified.keys_match() {
             Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => {}
@@ -322,6 +329,7 @@ impl TlsState {
             server: Arc::new(server),
             client: Arc::new(with_peer_options(client)),
             certificate: own,
+            issuer_ends,
             roots: credentials.roots.clone(),
             refused_at: Mutex::default(),
             validity,

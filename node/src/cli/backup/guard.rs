@@ -31,7 +31,9 @@ impl BackupJob<'_> {
         let Some(folder) = folder else { return self.compare_with(self.to, Author::ThisNode, state) };
         let own = self.compare_with_newest(folder.newest_first(self.own_name()), Author::ThisNode, state)?;
         // A node without a cluster may share the directory with unrelated ones, or have got a new name.
-        if self.here.node.cluster.is_some() || own.is_none() && (!state.has_clients() || folder.incomplete(self.own_name()).next().is_some()) {
+        if self.here.node.cluster.is_some()
+            || own.is_none() && (!state.has_clients() || folder.incomplete(self.own_name()).next().is_some())
+        {
             let later = folder.newest_first(None).take_while(|file| own.is_none_or(|own| own.path != file.path));
             match self.compare_with_newest(later, if own.is_some() { Author::Peer } else { Author::Predecessor }, state) {
                 Err(BackupFailure::Loss(error)) if own.is_some() => {
@@ -97,7 +99,8 @@ impl BackupJob<'_> {
             },
             Err(BackupError::Passphrase | BackupError::Format(_)) => {
                 if author == Author::Peer
-                    || parse_time(&label.made).is_some_and(|made| state.is_older_than(made) || !state.has_had_clients() && self.last_reported() >= Some(made))
+                    || parse_time(&label.made)
+                        .is_some_and(|made| state.is_older_than(made) || !state.has_had_clients() && self.last_reported() >= Some(made))
                 {
                     return Ok(true);
                 }
@@ -105,7 +108,11 @@ impl BackupJob<'_> {
             }
             Err(_) => return Ok(false),
         };
-        let other = if author == Author::Predecessor { format!("that is a backup of node `{}`; to take its place, ", label.node) } else { String::new() };
+        let other = if author == Author::Predecessor {
+            format!("that is a backup of node `{}`; to take its place, ", label.node)
+        } else {
+            String::new()
+        };
         let help = format!("{other}{}; if nothing is missed, repeat the backup with --accept-loss", self.way_back(file));
         Err(BackupFailure::Loss(CliError { help: Some(help), ..refused(message) }))
     }

@@ -98,7 +98,8 @@ impl BackupJob<'_> {
                     self.remove(&old.path)?;
                 } else {
                     let path = old.path.display();
-                    writeln!(terminal.err, "{path} stays until you delete it, because it has what the state lacks").map_err(CliError::from)?;
+                    writeln!(terminal.err, "{path} stays until you delete it, because it has what the state lacks")
+                        .map_err(CliError::from)?;
                 }
             }
         }

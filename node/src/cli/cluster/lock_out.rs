@@ -33,6 +33,9 @@ pub(in crate::cli) struct Args {
     /// Confirm for a node that no member remembers that it has no CA.
     #[arg(long, conflicts_with = "region")]
     no_signer: bool,
+    /// Lock out a node that has joined under this name since an earlier lock-out.
+    #[arg(long)]
+    again: bool,
     /// Exit with 0 instead of 7 if some members have not confirmed.
     #[arg(long)]
     accept_missing: bool,
@@ -44,8 +47,13 @@ pub(in crate::cli) struct Args {
 
 pub(super) fn lock_out(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let name = &args.name;
-    let request =
-        LockOutRequest { name: name.clone(), regions: args.region.clone(), no_signer: args.no_signer, ..LockOutRequest::default() };
+    let request = LockOutRequest {
+        name: name.clone(),
+        regions: args.region.clone(),
+        no_signer: args.no_signer,
+        again: args.again,
+        ..LockOutRequest::default()
+    };
     let mut report = args.admin.order::<LockOutReport>(PATH, &json!(request), context)?;
     print_effects(&report.effects, terminal)?;
     if args.yes {
@@ -70,10 +78,7 @@ pub(super) fn lock_out(args: &Args, context: &CliContext, terminal: &mut Termina
         return Ok(Exit::Failed);
     }
     if !report.missing.is_empty() {
-        writeln!(
-            terminal.err,
-            "these members may accept {name} until they reach the others; run the command again to see whether they have"
-        )?;
+        writeln!(terminal.err, "these members may accept {name} until they reach the others; run the command again when they have")?;
     }
     writeln!(terminal.err, "{name} still knows the pepper and the hash key; `{} cluster rotate` replaces them", context.program)?;
     Ok(if report.missing.is_empty() || args.accept_missing { Exit::Ok } else { Exit::TimedOut })

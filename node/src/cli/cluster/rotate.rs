@@ -55,7 +55,7 @@ pub(super) fn rotate(args: &Args, context: &CliContext, terminal: &mut Terminal<
     print_missing(&report.missing, terminal)?;
     let (old, again) = (report.old.join(" and "), format!("{} cluster rotate {secret} --yes", context.program));
     let outlook = match report.dependents.len() {
-        _ if !args.yes => "nothing was changed; add --yes to go on".into(),
+        _ if !args.yes => "add --yes to go on".into(),
         _ if old.is_empty() => format!("the rotation is complete: {} is the only {secret} key", report.active),
         0 if report.missing.is_empty() => format!("the old key {old} stays until you run `{again}`"),
         0 => format!("the old key {old} stays until all members are back or removed, and you run `{again}`"),
@@ -63,8 +63,9 @@ pub(super) fn rotate(args: &Args, context: &CliContext, terminal: &mut Terminal<
             format!("the old key {old} stays; run `{again}` when these have been used, or revoke them with --drop-credentials {count}")
         }
     };
-    writeln!(terminal.err, "{outlook}")?;
-    Ok(if report.steps.is_empty() { Exit::Failed } else { Exit::Ok })
+    let has_failed = report.steps.is_empty();
+    writeln!(terminal.err, "{}{outlook}", if has_failed { "nothing was changed; " } else { "" })?;
+    Ok(if has_failed { Exit::Failed } else { Exit::Ok })
 }
 
 pub(in crate::cli) fn dependents_table(dependents: &[DependentCredential]) -> String {

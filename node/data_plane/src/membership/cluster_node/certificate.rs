@@ -165,6 +165,13 @@ impl ClusterNode {
             }
         }
         let mut links = self.peers.changes();
+        // A signer that has missed a lock-out would replace its admitted certificate by a refused one.
+        let (validity, wall) = (tls.validity(), self.world.wall_time());
+        let has_time = validity.not_before <= wall && wall + 10 * RETRY_MAX < validity.not_after && !self.has_replaced_issuer(tls);
+        if has_time && self.known_at_start.0 > 0 && self.own_authority().is_some() {
+            let _ =
+                tokio::time::timeout(RETRY_MAX, async { while self.peers.links().is_empty() && links.changed().await.is_ok() {} }).await;
+        }
         let Err(why) = self.renew_certificate(tls).await else { return };
         self.note_renewal(Some(&why));
         self.log("certificate", &format!("the certificate could not be renewed: {why}; it is valid until {}", expiry(tls)));

@@ -9,7 +9,13 @@ use cluster::{
     peers::{Reason, Refusal, Side, refusal},
     replica::OldRevocation,
 };
-use std::sync::atomic::Ordering::Relaxed;
+use std::{
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, UNIX_EPOCH},
+};
+
+/// A peer that was in contact this long after a revocation has got it, even if the clocks differ.
+const SPREAD_WITHIN: Duration = Duration::from_secs(2 * 24 * 60 * 60);
 
 impl ClusterNode {
     pub(super) fn side(&self) -> Side {
@@ -28,12 +34,19 @@ impl ClusterNode {
                 !is_fetching && replica.has_missed(theirs, records.wall())
             })
         };
+        // Earlier releases remove the tombstone that this one keeps. A node that has seen the peer since has had it.
+        let has_removed = |theirs: OldRevocation| {
+            let is_later = |seen| UNIX_EPOCH + Duration::from_millis(seen) > theirs.stamp.wall_time() + SPREAD_WITHIN;
+            self.store.peers().iter().any(|known| *known.name == *peer && is_later(known.seen))
+                && records.with_replica(|replica| replica.get(theirs.id).is_none())
+        };
         // A new node names no revocation, and would pass the keys on.
-        let is_known = self.is_outdated.load(Relaxed) && environment.status.is_refused();
-        if !is_known && (theirs <= records.old_revocation() || !theirs.is_some_and(has_missed)) {
+        let known = if environment.status.is_refused() { *lock(&self.missed_revocation) } else { None };
+        let required = theirs.max(known);
+        if required <= records.old_revocation() || !required.is_some_and(has_missed) || theirs.is_some_and(has_removed) {
             return Ok(());
         }
-        self.is_outdated.store(true, Relaxed);
+        *lock(&self.missed_revocation) = required;
         let me = self.node_name();
         let why = format!(
             "{me} has missed revocations over 400 days ago, and cannot link to {peer}: empty its `state_dir`, and let it join again"

@@ -83,8 +83,13 @@ impl ClusterNode {
         {
             found.add(ProblemKind::RenewalFailing, me, format_args!("its cluster certificate ends at {end}: {why}"));
         }
-        if let Some(root) = validities(&tls.roots()).into_iter().max_by_key(|it| it.not_after).filter(|it| it.is_ending(NOTICE, wall)) {
+        let root = validities(&tls.roots()).into_iter().max_by_key(|it| it.not_after);
+        if let Some(root) = root.filter(|it| it.is_ending(NOTICE, wall)) {
             found.add(ProblemKind::AuthorityEnding, "root", format_args!("all links end at {}", format_date(root.not_after)));
+        }
+        let first_end = tls.issuer_ends().into_iter().chain(root.map(|it| it.not_after)).min();
+        if let Some(ends) = first_end.filter(|ends| *ends < tls.validity().not_after && *ends <= wall + NOTICE) {
+            found.add(ProblemKind::AuthorityEnding, me, format_args!("a CA of its certificate ends before that, at {}", format_date(ends)));
         }
         for authority in self.authorities() {
             if let Some(validity) = validities(&authority.chain).first().filter(|it| it.is_ending(NOTICE, wall)) {

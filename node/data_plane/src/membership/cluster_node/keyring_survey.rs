@@ -88,13 +88,13 @@ impl ClusterNode {
         })
     }
 
-    /// Asks all members but `except` once. Those that have stopped are not missed.
+    /// Asks all members but `except` once. Pods that have stopped are not missed, because they do not come back.
     pub(super) async fn survey(&self, question: &Question, except: &str) -> Result<Survey, KeyringRefusal> {
         let (keyring, own) = self.keyring().zip(self.answer_survey(question).await).ok_or(KeyringRefusal::NoCertificate)?;
         let view = self.operator_view();
         let is_asked = |member: &&Member| {
             ![&*view.me, except].contains(&&*member.name)
-                && member.liveness != MemberLiveness::Left
+                && (member.liveness != MemberLiveness::Left || self.cluster_config.authority.is_none())
                 && !keyring.lock_outs().names.contains(&member.name)
         };
         let (alive, gone): (Vec<_>, Vec<_>) = view.members.values().filter(is_asked).partition(|member| member.is_alive());
@@ -206,7 +206,7 @@ impl fmt::Display for KeyringRefusal {
                 for SilentMember { name, why } in members {
                     write!(f, "{name} has not confirmed ({why}); ")?;
                 }
-                f.write_str("run the command again to go on; --accept-missing does without members that are down")
+                f.write_str("run the command again to go on; --accept-missing does without members that are down, and `shoal force-leave` removes them")
             }
             Self::Concurrent => f.write_str("another command has changed the keyring meanwhile; run this one again"),
             Self::TooLong => write!(f, "the keyring would be longer than {KEYRING_MAX} bytes; only a new cluster can lock this node out"),

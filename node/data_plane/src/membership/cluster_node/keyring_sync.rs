@@ -49,7 +49,7 @@ enum Partner {
 impl ClusterNode {
     pub(super) fn own_role(&self) -> Option<NodeRole> {
         let signs = self.authorities().iter().map(|authority| (authority.region.clone(), authority_id(authority))).cold_collect();
-        Some(NodeRole { certificate: self.tls()?.certificate(), signs })
+        Some(NodeRole { certificate: self.tls()?.certificate(), signs, signed: BTreeMap::new() })
     }
 
     pub(super) async fn sync_keyring(&self) -> Infallible {
@@ -138,9 +138,11 @@ impl ClusterNode {
         Some(message.history)
     }
 
-    pub(super) fn remember_role(&self, name: &str, role: NodeRole) {
+    pub(super) fn remember_role(&self, name: &str, mut role: NodeRole) {
         let view = self.gossip.view();
         let mut roles = lock(&self.secrets.roles);
+        role.signed = roles.get(name).map(|earlier| earlier.signed.clone()).unwrap_or_default();
+        role.signed.extend(role.signs.clone());
         if *role.certificate.node == *name && roles.get(name) != Some(&role) {
             if roles.len() >= view.members.len() + ROLES_KEPT {
                 roles.retain(|name, _| view.members.contains_key(name));

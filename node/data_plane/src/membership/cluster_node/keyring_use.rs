@@ -158,17 +158,19 @@ impl ClusterNode {
         while let Some(environment) = self.environment() {
             sleep(TICK).await;
             let is_due = self.world.now() >= lock(&self.secrets.in_use).pepper_since + MOVE_DELAY;
-            let mut moves = if is_due { self.keys.take_moves(MOVED_PER_TICK) } else { Vec::new() };
+            let moves = if is_due { self.keys.take_moves(MOVED_PER_TICK) } else { Vec::new() };
             if moves.is_empty() {
                 continue;
-            }
-            // After a rotation by hand, there may be members of a release that would not find an imported key.
-            if self.keyring().and_then(|keyring| keyring.changed_at(KeyPurpose::Pepper)).is_none() {
-                moves.retain(|(id, _)| self.keys.get(*id).is_some_and(|key| !key.is_imported));
             }
             let (records, rotated) = (environment.records.clone(), self.pepper_rotated_at());
             self.send_records(&offload_in_order(&*self.world, WorkQueue::Records, move || records.move_keys(moves, rotated)).await);
         }
+    }
+
+    /// Waits for the moves of keys that were used before this call, at any member.
+    pub(super) async fn until_used_keys_have_moved(&self) {
+        let due = lock(&self.secrets.in_use).pepper_since + MOVE_DELAY;
+        sleep(due.saturating_duration_since(self.world.now()) + 3 * TICK).await;
     }
 
     pub(super) fn pepper_rotated_at(&self) -> std::time::SystemTime {

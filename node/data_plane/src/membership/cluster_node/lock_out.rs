@@ -15,6 +15,8 @@ use cluster::{keyring::KeyPurpose, member::Member, store::RegionAuthority};
 use config::Secret;
 use std::{collections::BTreeSet, error::Error, sync::Arc};
 
+const TOKENS_END: &str = "all join tokens end";
+
 impl ClusterNode {
     pub async fn lock_out(&self, request: &LockOutRequest) -> Result<LockOutReport, KeyringRefusal> {
         let name = &*request.name;
@@ -36,9 +38,13 @@ impl ClusterNode {
         if !plan.is_known() && request.regions.is_empty() && !request.no_signer {
             return unfit(format!("no member knows which CAs `{name}` has; if the name is right, add --region for each, or --no-signer"));
         }
+        if plan.is_successor() && !request.again {
+            return unfit(format!("{name} was locked out, and a node of that name has joined since; --again locks that one out too"));
+        }
         let regions = plan.regions(&request.regions);
         let is_done = plan.is_done() && regions.is_empty();
-        if request.confirm && !is_done {
+        // A repetition replaces the token key again, because the node may have got another from members that were cut off.
+        if request.confirm {
             let authorities = regions.iter().map(|region| self.new_authority(region, request, &tls)).collect::<Result<Vec<_>, _>>()?;
             let successors: Vec<_> = authorities.iter().map(|authority| (authority.region.clone(), authority_id(authority))).collect();
             let next = survey.keyring.after_lock_out(plan.lock_outs(&successors), self.new_secret_key(), self.world.wall_time());
@@ -52,7 +58,7 @@ impl ClusterNode {
             self.forget_when_gone(name).await;
         }
         Ok(LockOutReport {
-            effects: if is_done { Vec::new() } else { self.lock_out_effects(name, &regions) },
+            effects: if is_done { vec![TOKENS_END.into()] } else { self.lock_out_effects(name, &regions) },
             locked_out,
             regions: regions.iter().map(ToString::to_string).collect(),
             cluster: self.cluster_name().to_string(),
@@ -92,7 +98,7 @@ impl ClusterNode {
     }
 
     fn lock_out_effects(&self, name: &str, regions: &BTreeSet<Arc<str>>) -> Vec<String> {
-        let mut effects = vec![format!("{name} loses its links and its certificate for good"), "all join tokens end".into()];
+        let mut effects = vec![format!("{name} loses its links and its certificate for good"), TOKENS_END.into()];
         effects.extend(regions.iter().map(|region| {
             let me = self.node_name();
             format!(

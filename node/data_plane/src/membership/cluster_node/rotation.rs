@@ -55,29 +55,32 @@ impl Rotation<'_> {
         self.confirm(&Question::default()).await?;
         self.drop_credentials().await?;
         let first = self.next_step();
-        let is_finishing = matches!(first, RotationStep::Remove(_));
-        if is_finishing {
-            self.remove_old_keys().await?;
+        match first {
+            RotationStep::Use(id) => self.activate(id, may_remove_at_once).await?,
+            RotationStep::Remove(_) => self.remove_old_keys().await?,
+            RotationStep::Add | RotationStep::Wait { .. } => {}
         }
-        if first == RotationStep::Add || is_finishing && self.request.new {
+        if first == RotationStep::Add || self.request.new {
             if self.survey.keyring.ids(purpose).count() == KEYS_MAX {
                 let why = format!("there are {KEYS_MAX} {purpose} keys already; without --new, the command says what needs the old ones");
                 return Err(KeyringRefusal::Unfit(why));
             }
             let key = self.node.new_secret_key();
-            self.step(format!("added {purpose} key {}", key.id()), |keyring| keyring.add(purpose, key).map(drop)).await?;
-        }
-        if let RotationStep::Use(id) = self.next_step() {
-            self.step(format!("{purpose} key {id} is in use"), |keyring| keyring.activate(purpose, id)).await?;
-            if may_remove_at_once {
-                self.remove_old_keys().await?;
-            }
+            let id = key.id();
+            self.step(format!("added {purpose} key {id}"), |keyring| keyring.add(purpose, key).map(drop)).await?;
+            self.activate(id, may_remove_at_once).await?;
         }
         if self.request.end_tokens {
             let keys = self.node.with_records(|records| records.unended(&[RecordKind::SIGNING_KEY])).await?;
             self.end(RecordKind::SIGNING_KEY, keys.iter().map(|key| key.id).collect(), "signing keys of tokens").await?;
         }
         Ok(())
+    }
+
+    async fn activate(&mut self, id: KeyId, may_remove_at_once: bool) -> Result<(), KeyringRefusal> {
+        let purpose = self.purpose;
+        self.step(format!("{purpose} key {id} is in use"), |keyring| keyring.activate(purpose, id)).await?;
+        if may_remove_at_once { self.remove_old_keys().await } else { Ok(()) }
     }
 
     fn next_step(&self) -> RotationStep {
@@ -132,6 +135,7 @@ impl Rotation<'_> {
 
     async fn drop_credentials(&mut self) -> Result<(), KeyringRefusal> {
         let Some(seen) = self.request.drop_credentials else { return Ok(()) };
+        self.node.until_used_keys_have_moved().await;
         let ids: Vec<_> = self.dependents().iter().map(|key| key.id.record_id()).collect();
         if ids.len() as u64 != seen {
             let why = format!("{} credentials need an old pepper, not {seen}; without --yes, the command lists them", ids.len());
@@ -181,8 +185,13 @@ fn effects(purpose: KeyPurpose, request: &RotationRequest, keyring: &Keyring, ga
         KeyPurpose::Token => &["all join tokens end"],
     };
     let of_imports =
-        (purpose == KeyPurpose::Pepper).then_some("an import no longer recognises revoked keys, unless it was repeated since the rotation");
+        (purpose == KeyPurpose::Pepper).then_some("an import may bring revoked keys back, unless it was repeated since the rotation");
     let of_removal = use_of_old_key(purpose, gateway).into_iter().chain(of_imports).map(|it| format!("when the old key is removed, {it}"));
     let of_tokens = request.end_tokens.then(|| "all tokens from /auth end, and clients have to fetch new ones".to_string());
-    of_new_key.iter().map(ToString::to_string).chain(of_removal).chain(of_tokens).collect()
+    let of_memory = gateway
+        .node
+        .state_dir
+        .is_none()
+        .then(|| "without a `state_dir` at any member, the new key is lost when all of them stop".to_string());
+    of_new_key.iter().map(ToString::to_string).chain(of_removal).chain(of_tokens).chain(of_memory).collect()
 }

@@ -5,7 +5,8 @@
 //! stays that way. A key that is blocked at its source is disabled until a later import enables it.
 //!
 //! A key has one record for each pepper (hashing secret) that it was imported with, because its id depends on the pepper. Importing the key
-//! again after a pepper rotation moves it to a new record, so that the old pepper can be removed.
+//! again after a rotation by hand moves it to a new record, so that the old pepper can be removed. After `shoal cluster rotate`, it
+//! keeps its record.
 
 use api::clients::import::IMPORTED_AT_ONCE;
 
@@ -230,6 +231,7 @@ impl Planner<'_> {
             Some(_) if terms.disabled && !before.disabled => KeyOutcome::Blocked,
             Some(_) if terms != before || is_moved => KeyOutcome::Changed,
             Some(current) if current.record.id != target.id.record_id() => KeyOutcome::Renewed,
+            Some(HeldKey { proof: Some(proof), .. }) if *proof.pepper != target.pepper.to_string() => KeyOutcome::Renewed,
             Some(_) => return Ok((KeyOutcome::Unchanged, ids())),
         };
         let made = current.and_then(|current| current.proof.as_ref()).map(|proof| proof.made);
@@ -256,7 +258,7 @@ impl Planner<'_> {
         let before = held.iter().find(|held| held.record.id == target.id.record_id()).and_then(|held| held.proof.clone());
         let new = target.to_proof(self.source.clone(), client, owner, self.wall);
         match before {
-            Some(before) => ApiKeyProof { client: new.client, owner: new.owner, ..before },
+            Some(before) => ApiKeyProof { client: new.client, owner: new.owner, pepper: new.pepper, hash: new.hash, ..before },
             None => ApiKeyProof { made: made.unwrap_or(new.made), ..new },
         }
     }

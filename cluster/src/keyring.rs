@@ -153,6 +153,13 @@ impl Keyring {
         Ok(id)
     }
 
+    /// Adds a key that is older than all others.
+    pub fn add_old(&mut self, purpose: KeyPurpose, key: SecretKey) -> Result<(), KeyringError> {
+        self.add(purpose, key)?;
+        self.key_set_mut(purpose).keys.rotate_right(1);
+        Ok(())
+    }
+
     /// Makes a key the active one: the second step of a rotation. Every node has to hold the key before any node takes this step.
     pub fn activate(&mut self, purpose: KeyPurpose, id: KeyId) -> Result<(), KeyringError> {
         let key_set = self.key_set_mut(purpose);

@@ -122,6 +122,7 @@ struct NodeStoreInner {
 
 const GENERATION: &str = "generation";
 const PEERS: &str = "peers";
+const PEERS_AT_UPGRADE: &str = "peers-at-upgrade";
 const CREDENTIALS: &str = "credentials";
 const KEYRING: &str = "keyring";
 const KEYRING_HISTORY: &str = "keyring-history";
@@ -227,6 +228,15 @@ impl NodeStore {
     /// Returns the stored peers, which the node can dial if it discovers no others.
     pub fn peers(&self) -> Vec<KnownPeer> {
         self.read(PEERS, |bytes| serde_json::from_slice(bytes).ok()).unwrap_or_default()
+    }
+
+    /// Returns the peers as they were stored at the first call, which is when a release that checks the age of its state first starts.
+    pub fn peers_at_upgrade(&self) -> Vec<KnownPeer> {
+        self.read(PEERS_AT_UPGRADE, |bytes| serde_json::from_slice(bytes).ok()).unwrap_or_else(|| {
+            let peers = self.peers();
+            self.hold([(PEERS_AT_UPGRADE.into(), serde_json::to_vec(&peers).expect("names and addresses are JSON"))]);
+            peers
+        })
     }
 
     /// Stores these peers, and as many of the previous ones as there is room for.

@@ -1,11 +1,12 @@
 //! The stored keyring, and what a lock-out needs to know of nodes that cannot be asked.
 
 use super::{KEYRING, KEYRING_HISTORY, NodeStore, RegionAuthority, SIGNER, StoreError, hash};
-use crate::keyring::{AuthorityId, Keyring, PeerCertificate};
+use crate::keyring::{AuthorityId, KeyPurpose::Pepper, Keyring, PeerCertificate, SecretKey};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
 const CONFIGURED: &str = "keyring-configured";
+const REMOVED_PEPPERS: &str = "removed-peppers";
 const ROLES: &str = "roles";
 
 /// A node's certificate, and the CAs that it holds, by region.
@@ -59,11 +60,29 @@ impl NodeStore {
         let mark = hash(CONFIGURED, configured.reveal().reveal().as_bytes());
         let is_unchanged = self.read(CONFIGURED, |bytes| Some(bytes == mark)).unwrap_or_default();
         self.hold([(CONFIGURED.into(), mark.into())]);
-        match self.keyring() {
-            Some(stored) if is_unchanged => stored.merged(configured),
-            Some(stored) => configured.merged(&stored),
-            None => configured.clone(),
+        let Some(stored) = self.keyring() else { return configured.clone() };
+        let keyring = if is_unchanged { stored.merged(configured) } else { configured.merged(&stored) };
+        self.note_removed_peppers(&stored, &keyring);
+        keyring
+    }
+
+    /// Returns the peppers that the cluster has removed and that this node's records may need, because it was away or is from a backup.
+    pub fn removed_peppers(&self) -> Vec<SecretKey> {
+        self.read(REMOVED_PEPPERS, |bytes| Some(bytes.as_chunks().0.iter().copied().map(SecretKey::new).collect())).unwrap_or_default()
+    }
+
+    /// Updates [`Self::removed_peppers`] for a change of the keyring. A pepper that was removed by hand is not kept.
+    pub fn note_removed_peppers(&self, before: &Keyring, after: &Keyring) {
+        let mut removed = self.removed_peppers();
+        if before.changed_at(Pepper) != after.changed_at(Pepper) {
+            removed.extend(before.ids(Pepper).filter_map(|id| before.get(Pepper, id).cloned()));
         }
+        removed.retain(|key| after.get(Pepper, key.id()).is_none());
+        self.hold_removed_peppers(&removed);
+    }
+
+    pub fn hold_removed_peppers(&self, removed: &[SecretKey]) {
+        self.hold([(REMOVED_PEPPERS.into(), removed.iter().flat_map(|key| *key.bits()).collect())]);
     }
 
     pub fn roles(&self) -> BTreeMap<Arc<str>, NodeRole> {

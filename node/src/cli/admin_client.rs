@@ -148,7 +148,7 @@ impl AdminClient {
     /// Sends a POST that waits for other members, and that earlier releases do not know.
     pub(super) fn order<T: DeserializeOwned>(&self, path: &str, body: &Value, surroundings: &CliContext) -> Result<Received<T>, CliError> {
         let answer = self.node.exchange(self.authorization(surroundings), Request::post(path), Some(body), CHANGE_TIMEOUT, surroundings)?;
-        if serde_json::from_slice::<ErrorReply>(&answer.body).is_ok_and(|reply| reply.code == "E9008") {
+        if serde_json::from_slice::<ErrorReply>(&answer.body).is_ok_and(|reply| ["E9008", "E9010"].contains(&&*reply.code)) {
             let message = format!("the release of {} is too old for this command; upgrade all members first", self.node.name());
             return Err(CliError { exit: Exit::Failed, code: error::OTHER_VERSION, message, help: None });
         }

@@ -65,7 +65,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
     let world = outbound.world.clone();
     let startup_settings = StartupSettings::new(&first.gateway);
     let state_dir = first.gateway.node.state_dir.clone();
-    let is_state_temporary = variables.get("SHOAL_STATE_IS_TEMPORARY").is_some_and(|value| value == "true");
+    let is_state_temporary = is_state_temporary(&variables);
     let queues = Arc::new(Queues::new(world.clone(), telemetry.clone(), state_dir.as_deref()));
     let snapshot = Arc::new(CurrentSnapshot::new(first));
     let listeners = Arc::<Listeners>::default();
@@ -179,6 +179,10 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             shutdown_requested: watch::Sender::new(None),
         }
     })
+}
+
+pub(super) fn is_state_temporary(variables: &HashMap<String, String>) -> bool {
+    variables.get("SHOAL_STATE_IS_TEMPORARY").is_some_and(|value| value == "true")
 }
 
 fn usage(

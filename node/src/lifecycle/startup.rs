@@ -133,6 +133,7 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     let join = JoinOptions {
         insecure_dev: options.insecure_dev,
         token: options.token,
+        is_state_temporary: super::assembly::is_state_temporary(&options.environment),
         region_secret: KubernetesSecret::of_pod(&options.environment),
         extra_answer_time: options.extra_answer_time,
     };

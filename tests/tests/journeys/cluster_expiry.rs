@@ -1,5 +1,6 @@
-//! What would end the certificates of a cluster is a problem long before it does.
+//! What would end the certificates of a cluster is a problem long before it does, and no key ends with its pepper.
 
+use serde_json::json;
 use shoal_tests::{
     clock::wall_time,
     cluster::{Cluster, Node, together},
@@ -31,4 +32,23 @@ async fn a_ca_is_a_problem_180_days_before_its_end() {
         let node = cluster.founder_since(name, "eu", wall_time() - Duration::from_secs((3_650 - days_left) * 86_400)).start().await;
         until_problem(&node, "authority_ending", is_expected).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_a_forgotten_node_makes_with_a_removed_pepper_brings_that_back() {
+    let cluster = Cluster::new();
+    let ([first, second], [a, b]) = together([cluster.founder("a", "eu"), cluster.enrolled("b", "eu")]).await;
+    assert_eq!(a.post("/v1/clients?wait=cluster", json!({ "name": "acme" })).await.status, 201);
+    b.kill().await;
+    a.until_sees(&[("a", "alive"), ("b", "gone")]).await;
+    a.post("/v1/members/forget", json!({ "name": "b" })).await;
+    a.until_sees(&[("a", "alive")]).await;
+    assert_eq!(a.post("/v1/cluster/rotate", json!({ "secret": "pepper", "confirm": true })).await.json()["old"], json!([]));
+    a.kill().await;
+
+    let b = second.start().await;
+    let key = b.post("/v1/apikeys", json!({ "client": "acme" })).await.json()["key"].take();
+    let a = first.joins(&b).start().await;
+    let is_valid = async || a.post("/v1/apikeys/verify", json!({ "key": key })).await.json()["client"].as_str().map(drop);
+    assert!(look_for(Duration::from_secs(60), is_valid).await.is_some());
 }

@@ -8,7 +8,7 @@ use aws_lc_rs::{
     hmac,
 };
 use cluster::{
-    keyring::{KeyId, KeyPurpose, Keyring},
+    keyring::{KeyId, KeyPurpose, Keyring, SecretKey},
     lock,
 };
 use std::{
@@ -66,7 +66,7 @@ impl ApiKeyRegistry {
     }
 
     /// As [`Self::set_peppers`], but these peppers stay although the keyring no longer has them.
-    pub fn set_peppers_and_keep(&self, keyring: &Keyring, kept: &[KeyId]) {
+    pub fn set_peppers_and_keep(&self, keyring: &Keyring, kept: &[SecretKey]) {
         let used = keyring.active_key_id(KeyPurpose::Pepper);
         let others = keyring.ids(KeyPurpose::Pepper).filter(|id| *id != used);
         let pepper = |id| {
@@ -74,7 +74,7 @@ impl ApiKeyRegistry {
             Some(Pepper { id, key, is_old: keyring.old_ids(KeyPurpose::Pepper).any(|old| old == id) })
         };
         let mut peppers: Vec<Pepper> = std::iter::once(used).chain(others).filter_map(pepper).collect();
-        peppers.extend(self.peppers.load().iter().filter(|it| kept.contains(&it.id)).map(|it| Pepper { is_old: true, ..it.clone() }));
+        peppers.extend(kept.iter().map(|key| Pepper { id: key.id(), key: hmac::Key::new(hmac::HMAC_SHA256, key.bits()), is_old: true }));
         if let Some(pepper) = peppers.first() {
             self.short.get_or_init(|| ShortHash::new(&pepper.key));
         }

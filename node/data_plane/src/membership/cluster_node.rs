@@ -196,6 +196,7 @@ pub struct ClusterNode {
     tier_peers: TierPeers,
     /// Extra time that is added to the timeouts of questions to other members. It is zero outside tests.
     extra_answer_time: Duration,
+    is_state_temporary: bool,
     /// Whether any peer has ever sent this node a message about cache purges.
     has_purging_peers: AtomicBool,
     other_caches: Mutex<cluster::purges::OtherCaches>,
@@ -280,6 +281,7 @@ impl ClusterNode {
                 let method =
                     JoinMethod::choose(&cluster_config, &node_config, options.insecure_dev, options.token.as_ref(), &store, read, &world);
                 let method = method.map_err(ClusterStartError::JoinMethod)?;
+                store.peers_at_upgrade();
                 let generation = store.begin_generation(world.wall_time());
                 Ok((method, generation, store.peers()))
             }
@@ -317,7 +319,7 @@ impl ClusterNode {
         });
         if let Some(keyring) = &keyring {
             limiter.set_cluster_seed(keyring.limit_hash_seed());
-            keys.set_peppers(keyring);
+            keys.set_peppers_and_keep(keyring, &store.removed_peppers());
             cache.secret.store(Arc::new(CacheSecret::of_cluster(keyring)));
         }
         let me = local_node(&cluster_config, &node_config, generation, address, keyring.as_ref());
@@ -348,6 +350,7 @@ impl ClusterNode {
             signing_keys: Arc::new(keyring.as_ref().map(SigningKeys::of_cluster).unwrap_or_default()).into(),
             tier_peers: TierPeers::default(),
             extra_answer_time: options.extra_answer_time,
+            is_state_temporary: options.is_state_temporary,
             has_purging_peers: AtomicBool::new(false),
             other_caches: Mutex::default(),
             remote_decisions: RemoteDecisions::new(node_config.name.clone(), node_config.region.clone()),

@@ -6,6 +6,9 @@ use cluster::{
 };
 use std::{collections::BTreeSet, sync::Arc};
 
+/// How many seconds later than its successor a CA may seem to have been made. The locked-out node has reported that time itself.
+const BELIEVED_AHEAD: u64 = 365 * 24 * 60 * 60;
+
 pub(super) struct LockOutPlan<'a> {
     name: Arc<str>,
     before: &'a LockOuts,
@@ -61,6 +64,7 @@ impl<'a> LockOutPlan<'a> {
     fn replacement(&self, region: &Arc<str>, successor: &AuthorityId) -> ReplacedAuthority {
         let earlier = self.before.regions.get(region);
         let held = self.others.iter().filter_map(|role| role.signs.get(region)).map(|authority| authority.made);
+        let stolen = self.own.iter().filter_map(|role| role.signed.get(region)).map(|it| it.made.min(successor.made + BELIEVED_AHEAD));
         let is_signer =
             |role: &NodeRole| role.signs.contains_key(region) || earlier.is_some_and(|it| it.signers.contains(&role.certificate.id));
         let certificates = |signs: bool| {
@@ -70,7 +74,7 @@ impl<'a> LockOutPlan<'a> {
         };
         ReplacedAuthority {
             number: earlier.map_or(1, |earlier| earlier.number.saturating_add(1)),
-            until: held.chain(earlier.map(|earlier| earlier.until)).fold(successor.made, u64::max),
+            until: held.chain(stolen).chain(earlier.map(|earlier| earlier.until)).fold(successor.made, u64::max),
             successor: successor.certificate.clone(),
             locked_out: self.name.clone(),
             members: certificates(false),

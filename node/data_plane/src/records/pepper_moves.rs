@@ -58,11 +58,13 @@ impl ReplicatedRecords {
         found
     }
 
-    /// Whether a record may need one of these peppers, in memory or on the disk. Blocks.
+    /// Whether a record needs one of these peppers. Blocks.
     pub(crate) fn needs_any(&self, peppers: &[KeyId]) -> bool {
-        !self.keys.keys_needing(peppers, self.wall()).is_empty()
-            || !self.private_keys_needing(peppers).is_empty()
-            || self.unwritten.load(Relaxed) > 0
+        !self.keys.keys_needing(peppers, self.wall()).is_empty() || !self.private_keys_needing(peppers).is_empty()
+    }
+
+    pub(crate) fn has_unwritten(&self) -> bool {
+        self.unwritten.load(Relaxed) > 0
     }
 
     pub(crate) fn unended(&self, kinds: &[RecordKind]) -> Vec<Record> {

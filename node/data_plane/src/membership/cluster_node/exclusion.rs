@@ -6,7 +6,7 @@ use cluster::{
     exclusion::RefusedNode,
     gossip::Membership as _,
     lock,
-    peers::{Reason, Refusal, Side, refusal},
+    peers::{PROTOCOL_TWO_WAY, Reason, Refusal, Side, refusal},
     replica::OldRevocation,
 };
 use std::{
@@ -34,10 +34,12 @@ impl ClusterNode {
                 !is_fetching && replica.has_missed(theirs, records.wall())
             })
         };
-        // Earlier releases remove the tombstone that this one keeps. A node that has seen the peer since has had it.
+        // Earlier releases remove the tombstone that this one keeps. A node that has seen the peer since has had it, or has its
+        // records from such a release.
         let has_removed = |theirs: OldRevocation| {
             let is_later = |seen| UNIX_EPOCH + Duration::from_millis(seen) > theirs.stamp.wall_time() + SPREAD_WITHIN;
-            self.store.peers().iter().any(|known| *known.name == *peer && is_later(known.seen))
+            let has_seen = self.store.peers_at_upgrade().iter().any(|known| *known.name == *peer && is_later(known.seen));
+            (has_seen || records.is_blank() && self.peers.links().iter().any(|link| link.peer.protocol < PROTOCOL_TWO_WAY))
                 && records.with_replica(|replica| replica.get(theirs.id).is_none())
         };
         // A new node names no revocation, and would pass the keys on.

@@ -10,6 +10,8 @@ pub struct JoinOptions {
     pub token: Option<Secret>,
     /// The Secret that `[cluster] authority` comes from, if the node may update it.
     pub region_secret: Option<super::KubernetesSecret>,
+    /// Whether the node is a pod without a volume.
+    pub is_state_temporary: bool,
     /// Extra time that other members get to answer.
     pub extra_answer_time: Duration,
 }

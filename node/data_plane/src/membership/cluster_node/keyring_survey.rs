@@ -77,7 +77,8 @@ impl ClusterNode {
 
     async fn answer_survey(&self, question: &Question) -> Option<MemberKeyring> {
         let (keyring, peppers) = (self.keyring()?, question.peppers.clone());
-        let needs_peppers = !peppers.is_empty() && self.with_records(move |records| records.needs_any(&peppers)).await.ok()?;
+        let needs_peppers =
+            !peppers.is_empty() && self.with_records(move |records| records.needs_any(&peppers) || records.has_unwritten()).await.ok()?;
         Some(MemberKeyring {
             history: keyring.history_digest(),
             keys: KeyPurpose::ALL.map(|purpose| key_ids(&keyring, purpose)).into(),
@@ -88,13 +89,13 @@ impl ClusterNode {
         })
     }
 
-    /// Asks all members but `except` once. Pods that have stopped are not missed, because they do not come back.
+    /// Asks all members but `except` once. Pods without volumes are not missed once they have stopped.
     pub(super) async fn survey(&self, question: &Question, except: &str) -> Result<Survey, KeyringRefusal> {
         let (keyring, own) = self.keyring().zip(self.answer_survey(question).await).ok_or(KeyringRefusal::NoCertificate)?;
         let view = self.operator_view();
         let is_asked = |member: &&Member| {
             ![&*view.me, except].contains(&&*member.name)
-                && (member.liveness != MemberLiveness::Left || self.cluster_config.authority.is_none())
+                && (member.liveness != MemberLiveness::Left || !self.is_state_temporary)
                 && !keyring.lock_outs().names.contains(&member.name)
         };
         let (alive, gone): (Vec<_>, Vec<_>) = view.members.values().filter(is_asked).partition(|member| member.is_alive());

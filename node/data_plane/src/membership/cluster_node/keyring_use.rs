@@ -26,7 +26,7 @@ const MOVE_DELAY: Duration = Duration::from_secs(15);
 const MOVED_PER_TICK: usize = 1_000;
 
 /// How often this node checks whether its records still need a pepper that the cluster has removed.
-const REMOVED_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const REMOVED_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct KeyringState {
     in_use: Mutex<KeyringInUse>,
@@ -40,13 +40,11 @@ pub(super) struct KeyringState {
 struct KeyringInUse {
     keyring: Option<Keyring>,
     pepper_since: Instant,
-    /// Peppers that the cluster has removed. A node that was away needs them until it has the records of the keys that have moved.
-    removed: Vec<KeyId>,
 }
 
 impl KeyringState {
     pub(super) fn new(keyring: Option<Keyring>, roles: BTreeMap<Arc<str>, NodeRole>, now: Instant) -> Self {
-        let in_use = Mutex::new(KeyringInUse { keyring, pepper_since: now, removed: Vec::new() });
+        let in_use = Mutex::new(KeyringInUse { keyring, pepper_since: now });
         Self { in_use, roles: Mutex::new(roles), unsent: Notify::new(), unstored: Notify::new(), lock_outs_changed: Notify::new() }
     }
 }
@@ -75,16 +73,13 @@ impl ClusterNode {
         let previous = in_use.keyring.replace(keyring.clone());
         let before = previous.as_ref().unwrap_or(&keyring);
         let is_shared = |purpose| before.changed_at(purpose) != keyring.changed_at(purpose);
-        if is_shared(KeyPurpose::Pepper) {
-            in_use.removed.extend(before.ids(KeyPurpose::Pepper));
-        }
-        in_use.removed.retain(|id| keyring.get(KeyPurpose::Pepper, *id).is_none());
+        self.store.note_removed_peppers(before, &keyring);
         if before.active_key_id(KeyPurpose::Pepper) != keyring.active_key_id(KeyPurpose::Pepper) {
             in_use.pepper_since = self.world.now();
         }
         self.store.hold_keyring(&keyring);
         self.limiter.set_cluster_seed(keyring.limit_hash_seed());
-        self.keys.set_peppers_and_keep(&keyring, &in_use.removed);
+        self.keys.set_peppers_and_keep(&keyring, &self.store.removed_peppers());
         self.cache.secret.store(Arc::new(CacheSecret::of_cluster(&keyring)));
         self.signing_keys.store(Arc::new(SigningKeys::of_cluster(&keyring)));
         let me = local_node(&self.cluster_config, &self.node_config, self.generation, self.peers.me().address, Some(&keyring));
@@ -140,7 +135,7 @@ impl ClusterNode {
         if matches!(*self.certificate_source(), CertificateSource::None) {
             return std::future::pending().await;
         }
-        let peppers = async { tokio::join!(self.move_used_keys(), self.drop_removed_peppers()) };
+        let peppers = async { tokio::join!(self.move_used_keys(), self.settle_removed_peppers()) };
         tokio::join!(self.sync_keyring(), self.store_keyring(), self.update_secret_copy(), self.watch_signers(), peppers).0
     }
 
@@ -178,16 +173,33 @@ impl ClusterNode {
         self.keyring().and_then(|keyring| keyring.changed_at(KeyPurpose::Pepper)).map_or(wall, |at| at.min(wall))
     }
 
-    async fn drop_removed_peppers(&self) {
+    /// Forgets a removed pepper once no record needs it. If the peers have the same records, they need it too, and get it back.
+    async fn settle_removed_peppers(&self) {
+        let mut was_in_sync = false;
         loop {
-            let removed = lock(&self.secrets.in_use).removed.clone();
+            let removed = self.store.removed_peppers();
             sleep(REMOVED_CHECK_INTERVAL).await;
-            if !removed.is_empty() && self.keys.keys_needing(&removed, self.world.wall_time()).is_empty() {
-                let mut in_use = lock(&self.secrets.in_use);
-                in_use.removed.retain(|id| !removed.contains(id));
-                in_use.keyring.as_ref().inspect(|keyring| self.keys.set_peppers_and_keep(keyring, &in_use.removed));
+            let is_in_sync = !removed.is_empty() && !self.peers.links().is_empty() && self.has_records_of_all_peers();
+            for key in removed {
+                let id = key.id();
+                if self.with_records(move |records| !records.needs_any(&[id])).await.unwrap_or_default() {
+                    self.forget_removed_pepper(id);
+                } else if was_in_sync && is_in_sync {
+                    let step = |keyring: &mut Keyring| keyring.add_old(KeyPurpose::Pepper, key);
+                    self.replace_keyring(|ours| ours?.after_step(KeyPurpose::Pepper, self.world.wall_time(), step).ok());
+                }
             }
+            was_in_sync = is_in_sync;
         }
+    }
+
+    fn forget_removed_pepper(&self, id: KeyId) {
+        let in_use = lock(&self.secrets.in_use);
+        let mut removed = self.store.removed_peppers();
+        removed.retain(|key| key.id() != id);
+        self.store.hold_removed_peppers(&removed);
+        in_use.keyring.as_ref().inspect(|keyring| self.keys.set_peppers_and_keep(keyring, &removed));
+        self.secrets.unstored.notify_one();
     }
 }
 

@@ -8,7 +8,7 @@ use crate::{
         enrolment::{
             CertificateRequest, EnrolError, EnrolledCredentials, EnrolmentClient, EnrolmentGrant, EnrolmentHosts, EnrolmentOutcome,
         },
-        tls::{CertificateNames, TlsAuthenticator},
+        tls::{CertificateNames, TlsAuthenticator, peer_certificate},
     },
     records::CatchUpReason,
     telemetry::events::{Event, EventKind},
@@ -239,10 +239,18 @@ impl ClusterNode {
         Ok(())
     }
 
+    /// A signer may not have heard of a lock-out yet.
+    fn admits(&self, chain: &str) -> bool {
+        let names = CertificateNames::Cluster { cluster: self.cluster_config.name.clone() };
+        let certificate = self.tls().and_then(|tls| peer_certificate(chain, &tls.roots(), &names).ok());
+        self.keyring().zip(certificate).is_none_or(|(keyring, certificate)| keyring.lock_outs().admits(&certificate))
+    }
+
     async fn request_renewal(&self, client: &EnrolmentClient) -> Result<EnrolmentGrant, String> {
         let mut last = "no peer is linked".to_string();
         for name in self.linked_peers() {
             match self.peers.enrol(&name, client.request().to_wire(HOPS)).await {
+                Ok(reply) if !self.admits(&reply.chain) => last = format!("{name}: it has signed with a CA that was replaced"),
                 Ok(reply) => return Ok(EnrolmentGrant::from_wire(reply, &self.node_config.region)),
                 Err(why) => last = format!("{name}: {why}"),
             }

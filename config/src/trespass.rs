@@ -9,7 +9,7 @@ pub(crate) mod route_index;
 
 use self::route_index::RouteIndex;
 use crate::{
-    EnvoyRate, GatewayConfig, Limit, MAIN_DOCUMENT, Route, RouteAction, SourceLocation,
+    EnvoyRate, GatewayConfig, Limit, MAIN_DOCUMENT, Route, SourceLocation,
     gateway::common_requests::{CommonRequests, is_same},
     routing_table::precedence_order,
 };
@@ -183,7 +183,8 @@ fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedPart
         }
     };
     for route in gateway.routes.iter().filter(|route| is_own(&route.place)) {
-        for part in std::iter::once(route).chain(route.inner_routes()).flat_map(parts_of) {
+        let services = route.destinations().into_iter().map(|destination| ("service", destination.name().as_str()));
+        for part in services.chain(std::iter::once(route).chain(route.inner_routes()).flat_map(parts_of)) {
             add(part, &|| named(route));
         }
     }
@@ -204,13 +205,7 @@ fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedPart
 }
 
 fn parts_of(route: &Arc<Route>) -> impl Iterator<Item = (&'static str, &str)> {
-    let split = match &route.action {
-        RouteAction::Forward(forward) => &forward.split[..],
-        RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files => &[],
-    };
-    let services = split.iter().map(|(service, _)| ("service", service.name.as_str()));
     let queue = route.enqueue.as_ref().map(|enqueue| ("queue", &*enqueue.queue.name));
     let processors = route.processors().iter().map(|name| ("processor", &**name));
-    let mirrors = route.mirrors().iter().map(|mirror| ("service", mirror.service.as_str()));
-    services.chain(mirrors).chain(queue).chain(processors).chain(route.limits.iter().map(|limit| ("limit", limit.name.as_str())))
+    queue.into_iter().chain(processors).chain(route.limits.iter().map(|limit| ("limit", limit.name.as_str())))
 }

@@ -42,6 +42,7 @@ mod journeys {
     mod cut_regions;
     mod deadlines;
     mod described;
+    mod destinations;
     mod documents;
     mod drain;
     mod drained;

@@ -90,13 +90,21 @@ impl HeaderEdits {
 }
 
 impl RequestRewrite {
-    /// Returns these request changes followed by `later`, whose path rewrite replaces this one's.
+    /// Returns these request changes followed by `later`, whose path rewrite replaces this one's. A header or parameter that `later`
+    /// removes or sets is not set first, because its value may be the secret for another service.
     pub(crate) fn then(&self, later: Self) -> Self {
+        let (mut headers, mut query_set, mut query_templates) =
+            (self.headers.clone(), self.query_set.clone(), self.query_templates.clone());
+        for edits in [&mut headers.set, &mut headers.add] {
+            edits.retain(|(name, _)| !later.headers.removes_original(name.as_str()));
+        }
+        query_set.retain(|(name, _)| !later.replaces_parameter(name.as_bytes()));
+        query_templates.retain(|(name, _)| !later.replaces_parameter(name.as_bytes()));
         Self {
-            headers: self.headers.then(later.headers),
+            headers: headers.then(later.headers),
             path: later.path.or_else(|| self.path.clone()),
-            query_set: chained(&self.query_set, later.query_set),
-            query_templates: chained(&self.query_templates, later.query_templates),
+            query_set: chained(&query_set, later.query_set),
+            query_templates: chained(&query_templates, later.query_templates),
             query_masked: chained(&self.query_masked, later.query_masked),
             query_remove: chained(&self.query_remove, later.query_remove),
             query_keep: kept_by_both(&self.query_keep, later.query_keep),

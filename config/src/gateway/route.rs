@@ -4,6 +4,7 @@ mod alternatives;
 mod answers;
 mod content_types;
 mod cost;
+mod destinations;
 mod mirror;
 mod rules;
 mod transparency;
@@ -13,6 +14,7 @@ pub(crate) use answers::ErrorSelector;
 pub use answers::{CookieFlags, ErrorPage, ErrorPages, FileFolder};
 pub use content_types::content_type_of;
 pub use cost::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, ModelApi, ModelSign, ReportedCost};
+pub use destinations::Destination;
 pub use mirror::Mirror;
 pub use rules::{ErrorService, ObjectRules, RouteRefusal, RouteRules, SplitShare};
 pub use transparency::{TRANSPARENT_TIMEOUT, TransparentListener};
@@ -121,22 +123,6 @@ impl Route {
     /// their `index`, in the source locations of what they refer to, and in the endpoints of their services.
     pub fn is_copy_of(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.build.0, &other.build.0)
-    }
-
-    /// Returns the services that the route sends requests to, including those of its versions, operations and fallbacks.
-    pub fn services(&self) -> Vec<&Arc<ServiceConfig>> {
-        let mut all: Vec<_> = match (&self.versions, &self.action) {
-            (Some(versions), _) => return versions.routes.iter().flat_map(|route| route.services()).collect(),
-            (None, RouteAction::Forward(to)) => to.split.iter().filter(|(_, weight)| *weight > 0).map(|(service, _)| service).collect(),
-            (None, _) => Vec::new(),
-        };
-        let with_own = self.operation_routes().iter().filter(|route| route.body_operation().is_some() || !route.fallbacks().is_empty());
-        for service in self.fallbacks().iter().map(|fallback| &fallback.service).chain(with_own.flat_map(|route| route.services())) {
-            if all.iter().all(|known| known.name != service.name) {
-                all.push(service);
-            }
-        }
-        all
     }
 
     /// Whether shoal generated this route to tell callers the status of their queued messages. No written id has a colon.
@@ -414,10 +400,13 @@ impl RequestRewrite {
 
     /// Whether the caller's parameter of this unescaped name is removed, or replaced.
     pub fn removes_parameter(&self, name: &[u8]) -> bool {
+        self.replaces_parameter(name) || self.query_keep.as_ref().is_some_and(|kept| !Self::names_parameter(kept, name))
+    }
+
+    /// Whether the parameter is set or removed by its name.
+    pub(crate) fn replaces_parameter(&self, name: &[u8]) -> bool {
         let mut set = self.query_set.iter().map(|(set, _)| set).chain(self.query_templates.iter().map(|(set, _)| set));
-        set.any(|set| set.as_bytes() == name)
-            || Self::names_parameter(&self.query_remove, name)
-            || self.query_keep.as_ref().is_some_and(|kept| !Self::names_parameter(kept, name))
+        set.any(|set| set.as_bytes() == name) || Self::names_parameter(&self.query_remove, name)
     }
 
     pub(crate) fn names_parameter(list: &[Arc<str>], name: &[u8]) -> bool {

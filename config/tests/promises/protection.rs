@@ -73,7 +73,12 @@ fn an_open_route_does_not_reach_a_protected_service_in_two_steps_without_a_word(
     assert_eq!(of_texts(&open("/adm/x", "respond.status = 404"), &open("/adm/x", "service = 'up'"))[0], "adm (by open)");
     let elsewhere = open("a.test/**", "service = 'other'");
     assert_eq!(of_texts(&known, &elsewhere), ["", ""]);
-    for keys in ["service = 'up'", "service = 'other'\nmirror = 'up'"] {
+    for keys in [
+        "service = 'up'",
+        "service = 'other'\nmirror = 'up'",
+        "service = 'other'\nfallback = 'up'",
+        "service = 'other'\noperations_by = 'body:a'\noperations.b.service = 'up'",
+    ] {
         assert_eq!(of_texts(&known, &open("a.test/**", keys))[0], "adm (by open)", "{keys}");
         assert_eq!(of_texts(&elsewhere, &open("a.test/**", keys)), ["", "adm (by open) in `allow`"], "{keys}");
     }

@@ -100,6 +100,8 @@ fn services_and_limits_of_others_are_named_only_as_before() {
     assert_eq!(taken(main, &service("/a"), &service("/b")), [""; 0]);
     assert_eq!(taken(main, "", &routes("o", &["/a|limit = [\"pay\"]"])), ["route `o0` (/a) names the limit `pay` of document `main`"]);
     assert_eq!(taken(main, "", &routes("o", &["/a"])), [""; 0], "the limit of [defaults] is for all routes");
+    let fallback = "[service.own]\nendpoints = ['http://own']\n[[route]]\nid = 'o'\nmatch = '/a'\nservice = 'own'\nfallback = 'pay'";
+    assert_eq!(taken(main, "", fallback), ["route `o` (/a) names the service `pay` of document `main`"]);
     let api = "[api.pay]\nfrom = [\"header:version\"]\n[api.pay.versions.v1]\nservice = \"pay\"\n";
     assert_eq!(taken(main, "", api), ["api `pay` names the service `pay` of document `main`"]);
     assert_eq!(taken(&format!("{main}\n{api}"), "", "[[route]]\nmatch = \"/a\"\napi = \"pay\"").len(), 1);

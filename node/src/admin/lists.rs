@@ -11,7 +11,7 @@ use api::{
     Page,
     configuration::{RouteDescription, ServicePlace, ServiceSummary},
 };
-use config::{ColdSort as _, Route, RouteAction};
+use config::{ColdSort as _, Destination, Route};
 use http::header;
 use serde::Serialize;
 
@@ -83,8 +83,7 @@ fn route_description(route: &Route) -> RouteDescription {
 }
 
 fn forwards_to(route: &Route, service: &str) -> bool {
-    matches!(&route.action, RouteAction::Forward(to) if to.split.iter().any(|(to, _)| to.name.as_str() == service))
-        || route.versions.iter().flat_map(|versions| &versions.routes).any(|version| forwards_to(version, service))
+    route.destinations().into_iter().filter_map(Destination::answering).any(|to| to.name.as_str() == service)
 }
 
 pub(super) fn services(node: &Node, filter: &ListFilter, after: Option<&str>, count: usize) -> ListPart<ServiceSummary> {

@@ -6,7 +6,7 @@
 
 use super::judge::{Judge, Loss};
 use crate::{
-    FileFolder, GatewayConfig, Route, RouteAction, ServiceConfig,
+    Destination, FileFolder, GatewayConfig, Route, ServiceConfig,
     gateway::common_requests::{CommonRequests, is_same},
     lower_case,
     path_pattern::literal,
@@ -114,10 +114,5 @@ pub(super) fn share_endpoints(a: &Route, b: &Route) -> bool {
 }
 
 fn services(route: &Route) -> impl Iterator<Item = &Arc<ServiceConfig>> {
-    let versions = route.versions.iter().flat_map(|versions| &versions.routes).map(|version| &version.action);
-    let splits = std::iter::once(&route.action).chain(versions).flat_map(|action| match action {
-        RouteAction::Forward(forward) => &forward.split[..],
-        RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files => &[],
-    });
-    splits.map(|(service, _)| service)
+    route.destinations().into_iter().filter_map(Destination::answering)
 }

@@ -83,14 +83,11 @@ impl Route {
         of_document.or_else(|| Some(&self.body_operations()?.routes)).unwrap_or_default()
     }
 
-    /// Returns a copy of the route that sends requests to the failover service `fallback`. Headers and parameters that the fallback removes
-    /// are not set by the route either.
+    /// Returns a copy of the route that sends requests to the failover service `fallback`. Its `query.keep` also applies to the
+    /// parameters that the route sets.
     pub fn for_fallback(&self, fallback: &Fallback) -> Self {
         let own = &fallback.request;
         let mut before = RequestRewrite::clone(&self.request);
-        for edits in [&mut before.headers.set, &mut before.headers.add] {
-            edits.retain(|(name, _)| !own.headers.removes_original(name.as_str()));
-        }
         before.query_set.retain(|(name, _)| !own.removes_parameter(name.as_bytes()));
         before.query_templates.retain(|(name, _)| !own.removes_parameter(name.as_bytes()));
         let rules = self.rules.as_deref().cloned().unwrap_or_default();

@@ -120,6 +120,7 @@ pub(super) fn keep_listed_headers(headers: &mut HeaderMap, live: &LiveRoute, of_
     let is_kept = |name: &HeaderName| {
         let names = |pattern: &str| pattern.strip_suffix('*').map_or(name == pattern, |start| name.as_str().starts_with(start));
         listed.iter().map(|pattern| &**pattern).chain(ALWAYS_KEPT).any(names)
+            || live.route.is_mcp() && (names("mcp-*") || name == "accept" || name == "last-event-id")
             || of_services.is_some_and(|added| added.0.contains(name))
             || live.providers.iter().any(|live| live.provider.forwards_credential() && live.provider.header == name)
             || live.providers.iter().any(|live| live.provider.is_webhook() && live.provider.headers().any(|signed| signed == name))

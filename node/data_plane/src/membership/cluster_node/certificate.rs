@@ -54,6 +54,8 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 
 impl ClusterNode {
     pub(super) async fn certify(self: Arc<Self>) -> String {
+        // Drawn once. A new draw after a refused link could make the renewal due just when the node has missed a lock-out.
+        let mut chance = None;
         loop {
             let next = match &*self.certificate_source() {
                 CertificateSource::None => CertificateStep::Nothing,
@@ -68,7 +70,7 @@ impl ClusterNode {
                         return why;
                     }
                 }
-                CertificateStep::Renew(tls) => self.renew(&tls).await,
+                CertificateStep::Renew(tls) => self.renew(&tls, *chance.get_or_insert_with(|| self.world.random_u64())).await,
                 CertificateStep::Watch(tls) => self.watch(&tls).await,
             }
         }
@@ -146,8 +148,7 @@ impl ClusterNode {
     }
 
     /// Waits until the certificate is due for renewal, and renews it.
-    async fn renew(&self, tls: &TlsAuthenticator) {
-        let chance = self.world.random_u64();
+    async fn renew(&self, tls: &TlsAuthenticator, chance: u64) {
         loop {
             let due =
                 if self.has_replaced_issuer(tls) { Duration::ZERO } else { renewal_due(tls.validity(), self.world.wall_time(), chance) };

@@ -154,12 +154,14 @@ fn with_region_secret(
     let keyring = store.keyring_at_start(&secret.keyring);
     store.hold_keyring(&keyring);
     let held = store.region_authority(&node.region).into_iter().chain([secret.authority.clone()]);
-    let authority = valid_authorities(held, keyring.lock_outs()).pop().unwrap_or(secret.authority);
+    let valid = valid_authorities(held, keyring.lock_outs()).pop();
+    let can_sign = valid.is_some();
+    let authority = valid.unwrap_or(secret.authority);
     // With it the node renews its certificate, and lets others join. A failed write is repeated with the next one.
     let _ = store.save_region_authority(&authority);
 
     // A lock-out that this node has missed admits only the certificate that it had.
-    let known = stored.filter(|stored| stored.chain.ends_with(&*authority.chain));
+    let known = stored.filter(|stored| !can_sign || stored.chain.ends_with(&*authority.chain));
     if let Some(method) = known.and_then(|known| certified(names.clone(), known, keyring.clone(), node, world).ok()) {
         return Ok(method);
     }

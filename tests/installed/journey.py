@@ -66,7 +66,7 @@ def a_secret_comes_from_the_environment(machine):
 def a_state_that_may_not_be_read_is_not_taken_for_none(machine):
     for file in ("node.redb", "records.redb"):
         machine.run(f"systemctl stop shoal; chown root /var/lib/shoal/{file}")
-        machine.refuses("sudo -u shoal SHOAL_BACKUP_PASSPHRASE=seven-quiet-herons shoal backup --to /tmp/one", f"{file} cannot be read")
+        machine.refuses("sudo -u shoal SHOAL_BACKUP_PASSPHRASE=seven-quiet-herons shoal backup --to /var/lib/shoal/one", f"{file} cannot be read")
         machine.refuses("systemctl start shoal", "failed")
         machine.run(f"journalctl --sync; journalctl -u shoal | grep '{file} cannot be read'")
         machine.run(f"chown shoal /var/lib/shoal/{file}; systemctl restart shoal")

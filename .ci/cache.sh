@@ -115,7 +115,8 @@ with_kept_crates() (
     lock_entry "$entry"
     last=$(ls -td "${entry%.*}".*.sums 2>/dev/null | head -n 1 || true)
     if is_whole "$entry"; then
-        cp -au "$entry/." "$target/debug"
+        # An older build folder keeps its own files, because our crates in it were compiled against them.
+        if $is_fresh; then cp -a "$entry/." "$target/debug"; fi
         is_fresh=false
     elif $is_fresh && is_whole "${last%.sums}"; then
         # After a change of the dependencies, most of these still fit.

@@ -8,6 +8,7 @@
 mod actor;
 mod balancer;
 mod breaker;
+pub mod choice;
 pub mod discovery;
 mod endpoint_drain;
 pub mod endpoint_list;

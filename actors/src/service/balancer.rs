@@ -26,7 +26,7 @@ use self::{
     level::{EndpointLevel, PickContext, PickPreference, RoundRobinCounter},
     slow_start::SlowStartRamp,
 };
-use super::endpoint_state::EndpointState;
+use super::{choice::Obstacle, endpoint_state::EndpointState};
 use config::{BalancePolicy, Locality, SpreadPolicy};
 use std::{
     cell::Cell,
@@ -176,6 +176,15 @@ impl Balancer {
             }
         }
         unreachable!("any candidate meets the last preference, and no level is empty")
+    }
+
+    /// Returns why no endpoint can be used. Unlike [`Balancer::pick`], it ignores panic mode.
+    pub fn obstacle(&self, now: Instant) -> Option<Obstacle> {
+        let staying = || self.levels.iter().flat_map(|level| &level.candidates).filter(|candidate| !candidate.is_draining());
+        if staying().any(|candidate| candidate.load.is_eligible(now)) {
+            return None;
+        }
+        Some(if staying().next().is_none() && !self.levels.is_empty() { Obstacle::Drained } else { Obstacle::Down })
     }
 
     /// Returns the share of the traffic that each failover level gets.

@@ -50,13 +50,23 @@ impl AccessPolicy {
         if self.hosts.contains(&authority) { Ok(()) } else { Err(AdminError::UnknownHost) }
     }
 
+    /// Refuses what a page of another origin has sent. Behind a route, the console's own origin is the forwarded one. A page cannot send
+    /// those headers without a preflight, which lacks them.
     pub(super) fn check_origin(&self, head: &Parts) -> Result<(), AdminError> {
+        let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
+        // A route may have removed `Origin`. A link from another site is harmless, because that site cannot read the response.
+        let is_link = head.method.is_safe() && text("sec-fetch-mode") != Some("cors");
+        if matches!(text("sec-fetch-site"), Some("same-site" | "cross-site")) && !is_link {
+            return Err(AdminError::Origin);
+        }
         let mut origins = head.headers.get_all(header::ORIGIN).iter();
         let Some(origin) = origins.next() else { return Ok(()) };
-        let scheme: &[u8] = if self.hosts.tls { b"https://" } else { b"http://" };
-        let asked = origin.as_bytes().strip_prefix(scheme).and_then(|origin| Authority::try_from(origin).ok());
-        let own = authority(head).and_then(|authority| Some(authority == asked?));
-        if own == Some(true) && origins.next().is_none() { Ok(()) } else { Err(AdminError::Origin) }
+        let (scheme, asked) = origin.to_str().ok().and_then(|origin| origin.split_once("://")).ok_or(AdminError::Origin)?;
+        let is_own = scheme == if self.hosts.tls { "https" } else { "http" } && authority(head).is_some_and(|authority| authority == asked);
+        // A load balancer before the route may have ended TLS.
+        let is_of_route = text("x-forwarded-host").is_some_and(|host| host.eq_ignore_ascii_case(asked))
+            && (scheme == "https" || text("x-forwarded-proto") == Some(scheme));
+        if (is_own || is_of_route) && origins.next().is_none() { Ok(()) } else { Err(AdminError::Origin) }
     }
 
     /// Whether the request has the token of `[admin]`.
@@ -292,5 +302,19 @@ mod tests {
         assert_eq!(lockout.record_failure(start + Duration::from_secs(59)), Some(Duration::from_secs(1)));
         assert_eq!(lockout.record_failure(start + Duration::from_secs(60)), None);
         assert_eq!(lockout.record_failure(start + Duration::from_secs(60)), Some(Duration::from_secs(1)));
+    }
+
+    #[test]
+    fn behind_a_route_only_the_consoles_own_pages_may_call() {
+        for (field, is_own) in [
+            (("origin", "https://console.test"), true),
+            (("origin", "http://console.test"), false),
+            (("origin", "https://shop.test"), false),
+            (("sec-fetch-site", "same-origin"), true),
+            (("sec-fetch-site", "same-site"), false),
+        ] {
+            let fields = [field, ("x-forwarded-host", "console.test"), ("x-forwarded-proto", "https"), ("sec-fetch-mode", "cors")];
+            assert_eq!(policy("127.0.0.1:9901").check_origin(&head("/", &fields)).is_ok(), is_own, "{field:?}");
+        }
     }
 }

@@ -103,11 +103,13 @@ fn write_group(group: &mut Vec<u8>, texts: &[u8], scan: &Scan, (file, time_of_fi
     }
     let (mut route, mut version) = (whole_route, &[][..]);
     if (scan.route.is_some() || Dimension::Route.is_in(scan.by) || Dimension::Version.is_in(scan.by))
-        && let Some(at) = memchr::memchr(b'@', whole_route)
+        && let Some(at) = memchr::memchr2(b'@', b':', whole_route).filter(|at| whole_route[*at] == b'@')
     {
         (route, version) = (&whole_route[..at], &whole_route[at + 1..]);
     }
-    if scan.route.as_ref().is_some_and(|wanted| wanted.as_bytes() != route && wanted.as_bytes() != whole_route) {
+    // A route has its versions and operations.
+    let is_within = |wanted: &String| matches!(whole_route.strip_prefix(wanted.as_bytes()), Some([] | [b'@' | b':', ..]));
+    if !scan.route.as_ref().is_none_or(is_within) {
         return None;
     }
     for (dimension, text) in [(Dimension::Client, client), (Dimension::Route, route), (Dimension::Version, version)] {

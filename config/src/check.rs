@@ -16,6 +16,7 @@ mod closed;
 mod cluster;
 mod conditions;
 mod config_settings;
+mod console_route;
 mod cors;
 mod credentials;
 mod defaults;
@@ -175,6 +176,9 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
     tokens::check_use(&tokens, &known.listeners, &known.providers, &node, r);
     tokens::check_routes(&tokens, &known.listeners, &routes, r);
     loops::report(&routes, &known.listeners, &known.services, r);
+    if let Some(bind) = admin.as_ref().and_then(|admin| admin.bind) {
+        console_route::warn(&routes, bind, &known, r);
+    }
     node::check_https_reachable(&known.listeners, &routes, &node, r);
     let providers = [known.providers.into_values(), operator_providers].concat();
     let mut telemetry = telemetry?;

@@ -14,7 +14,7 @@ pub use taken_ids::taken_ids;
 
 use crate::{
     AdminConfig, AuthProvider, ClusterConfig, GatewayConfig, Limit, ListenerConfig, NodeConfig, ObjectSettings, ProcessorConfig,
-    QueueConfig, Route, RouteAction, ServiceConfig, ValueMatch, gateway::UndescribedKeys, object_key::WatchedObjects,
+    QueueConfig, Route, ServiceConfig, ValueMatch, gateway::UndescribedKeys, object_key::WatchedObjects,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -331,7 +331,7 @@ impl Route {
     }
 
     fn leads_to_grpc(&self) -> bool {
-        matches!(&self.action, RouteAction::Forward(to) if to.split.iter().any(|(service, _)| service.grpc.is_some()))
+        self.services().iter().any(|service| service.grpc.is_some())
     }
 }
 

@@ -4,10 +4,10 @@
 //! a node cannot serve.
 
 use crate::{
-    AccessRules, AuthProvider, AuthRule, Expression, LimitMode, NetworkRules, ProcessorConfig, ProcessorFailure, ProcessorWithRoute,
-    RequiredValues, Route, RouteAction, RouteRules,
+    AccessRules, AuthProvider, AuthRule, BodyOperation, BodyOperations, Expression, LimitMode, NetworkRules, ProcessorConfig,
+    ProcessorFailure, ProcessorWithRoute, RequiredValues, Route, RouteAction, RouteOperations, RouteRules,
 };
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 #[derive(Clone, Copy)]
 pub struct Protection<'r> {
@@ -24,6 +24,20 @@ pub struct Protection<'r> {
     /// The definitions of the route's external processors. If they are not given, comparisons treat processors with the same name as equal.
     definitions: &'r [ProcessorWithRoute],
     refuses_all: bool,
+    operations: OperationList<'r>,
+    /// For an operation that the body chooses: the rules of its route, which hold as well.
+    of_route: Option<&'r BodyOperation>,
+}
+
+/// The operations that a route serves, and what chooses among them.
+#[derive(Clone, Copy)]
+enum OperationList<'r> {
+    Any,
+    /// Only the operations of an enforced OpenAPI document.
+    ByPath(&'r RouteOperations),
+    ByBody(&'r BodyOperations),
+    /// This is one operation. The list belongs to its route.
+    Chosen,
 }
 
 /// One of the ways in which a route keeps callers out.
@@ -41,6 +55,8 @@ pub enum Guard {
     Deny,
     Conditions,
     Processors,
+    /// The route refuses operations that it does not list, or has rules for some.
+    Operations,
 }
 
 impl Route {
@@ -54,11 +70,11 @@ impl Route {
             networks,
             rules,
             action,
+            operations,
+            operation,
             // These choose the route. Each version and operation is a route with a protection of its own.
             matcher: _,
             versions: _,
-            operations: _,
-            operation: _,
             // These refuse a request for its form or for the load, whoever its caller is.
             validate: _,
             limits: _,
@@ -102,11 +118,15 @@ impl Route {
                 of_defaults,
                 processors,
                 object,
-                mirrors: _,
-                is_unlogged: _,
-                fallbacks: _,
+                // These are read below.
                 body_operations: _,
                 body_operation: _,
+                // These are among the route's destinations.
+                mirrors: _,
+                fallbacks: _,
+                service_document: _,
+                // These refuse no caller.
+                is_unlogged: _,
                 is_mcp: _,
             }) => (&require[..], *of_defaults, &processors[..], object.as_ref().is_some_and(|object| object.refusal.is_some())),
             None => (&[][..], 0, &[][..], false),
@@ -114,7 +134,15 @@ impl Route {
         let refuses_all =
             is_refused || self.enqueue.is_none() && matches!(action, RouteAction::Respond(response) if response.status >= 400);
         let asks_credentials = *auth_rule != AuthRule::Optional && providers.iter().any(|provider| provider.mode == LimitMode::Enforce);
+        let operations = match (operations.as_deref(), self.body_operations()) {
+            _ if operation.is_some() || self.body_operation().is_some() => OperationList::Chosen,
+            (Some(listed), _) if listed.document.used.mode == LimitMode::Enforce => OperationList::ByPath(listed),
+            (_, Some(listed)) if !listed.routes.is_empty() => OperationList::ByBody(listed),
+            _ => OperationList::Any,
+        };
         Protection {
+            operations,
+            of_route: self.body_operation(),
             providers,
             rule: *auth_rule,
             asks_credentials,
@@ -149,6 +177,8 @@ impl<'r> Protection<'r> {
             processors: &[],
             definitions: &[],
             refuses_all: false,
+            operations: OperationList::Any,
+            of_route: None,
         }
     }
 
@@ -164,9 +194,15 @@ impl<'r> Protection<'r> {
     /// Returns the kinds of access restriction by which `other` may refuse a request that `self` admits. A restriction that cannot be
     /// compared is included.
     pub fn lacks_of(self, other: Self) -> impl Iterator<Item = Guard> {
-        use Guard::{Allow, Claims, Conditions, Credentials, Deny, Processors, Providers, Refusal, Roles, Scopes};
-        let all = [Refusal, Credentials, Providers, Scopes, Roles, Claims, Allow, Deny, Conditions, Processors];
-        all.into_iter().filter(move |guard| !self.refuses_all && !self.keeps(*guard, other))
+        use Guard::{Allow, Claims, Conditions, Credentials, Deny, Operations, Processors, Providers, Refusal, Roles, Scopes};
+        let all = [Refusal, Credentials, Providers, Scopes, Roles, Claims, Allow, Deny, Conditions, Processors, Operations];
+        let is_kept = move |guard| other.stages().all(|wanted| self.stages().any(|own| own.keeps(guard, wanted)));
+        all.into_iter().filter(move |guard| !self.refuses_all && !is_kept(*guard))
+    }
+
+    /// Returns the checks that a caller passes one after the other: those of the route, then those of the operation that the body names.
+    fn stages(self) -> impl Iterator<Item = Self> {
+        self.of_route.map(|route| Self { access: &route.access, networks: &route.networks, ..self }).into_iter().chain([self])
     }
 
     fn keeps(self, guard: Guard, other: Self) -> bool {
@@ -178,6 +214,7 @@ impl<'r> Protection<'r> {
         };
         let is_within = |own: &[ipnet::IpNet], all: &[ipnet::IpNet]| own.iter().all(|own| all.iter().any(|network| network.contains(own)));
         match guard {
+            Guard::Operations => self.operations.is_within(other.operations),
             Guard::Refusal => !other.refuses_all,
             Guard::Credentials => {
                 let is_for_exempt = !self.networks.allow.is_empty() && is_within(&self.networks.allow, exempt);
@@ -229,7 +266,8 @@ impl<'r> Protection<'r> {
 
     /// Whether a caller without a credential has to come from certain networks.
     fn is_restricted(self) -> bool {
-        self.networks.is_restricted() || self.asks_credentials && NetworkRules::leave_out_internet(&self.access.exempt)
+        self.stages().any(|stage| stage.networks.is_restricted())
+            || self.asks_credentials && NetworkRules::leave_out_internet(&self.access.exempt)
     }
 
     /// Whether the route refuses a caller from the internet that has no credential, even without its CEL conditions.
@@ -261,6 +299,28 @@ impl<'r> Protection<'r> {
     }
 }
 
+impl OperationList<'_> {
+    /// Whether each request that this list serves is served by `other`, as the same operation. The rules of the single operations are
+    /// compared on their own.
+    fn is_within(self, other: Self) -> bool {
+        fn listed(list: &RouteOperations) -> impl Iterator<Item = (&http::Method, &str)> {
+            list.routes.iter().filter_map(|route| Some(route.operation.as_ref()?.described())).map(|it| (&it.method, &*it.path.text))
+        }
+        match (self, other) {
+            (Self::Chosen, _) | (_, Self::Any | Self::Chosen) => true,
+            (Self::ByBody(own), Self::ByBody(other)) => {
+                own.field == other.field && own.names().all(|name| other.position(Some(name)).is_some())
+            }
+            (Self::Any | Self::ByPath(_), Self::ByBody(other)) => !other.is_closed(),
+            (Self::ByPath(own), Self::ByPath(other)) => {
+                let known: HashSet<_> = listed(other).collect();
+                listed(own).all(|operation| known.contains(&operation))
+            }
+            (Self::Any | Self::ByBody(_), Self::ByPath(_)) => false,
+        }
+    }
+}
+
 fn is_as_strict(own: &ProcessorConfig, wanted: &ProcessorConfig) -> bool {
     let ProcessorConfig { service, protocol, request, response, failure, mode, name: _, timeout: _, timeout_max: _, place: _ } = own;
     (service, protocol, mode) == (&wanted.service, &wanted.protocol, &wanted.mode)
@@ -288,6 +348,7 @@ impl Guard {
             Self::Deny => "deny",
             Self::Conditions => "require",
             Self::Processors => "process",
+            Self::Operations => "operations",
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{ConfigDefinitions, bodies, operations, place, route};
 use crate::{
-    ApiConfig, ApiVersion, ForwardAction, Route, RouteAction, RouteId, RouteVersions, VersionSource,
+    ApiConfig, ApiVersion, Route, RouteId, RouteVersions, VersionSource,
     file::{
         ConfigReader, RouteTable,
         api::{AfterSunset, ApiTable, ApiVersionTable, is_version_name},
@@ -145,17 +145,18 @@ pub(super) fn versions(
         for steps in [&request.body, &response.body] {
             bodies::check_order(steps, name.at, r);
         }
+        let mut overrides = route::Overrides::of(base_table, None);
+        overrides.has_openapi |= table.openapi.is_some();
         let mut route = Route {
             id: RouteId::new(format!("{}@{}", base.id, version.name)),
-            action: RouteAction::Forward(ForwardAction { split: vec![(service, 1)], sticky: None }),
             request: Arc::new(request),
             response: Arc::new(response),
             validate: table.validate.as_ref().map(|validate| Arc::new(validate.value.clone())).or_else(|| base.validate.clone()),
-            versions: None,
             announcements: announcements(version, &vary).into(),
             named_headers: r.header_names.since(begun),
-            ..base.clone()
+            ..base.with_service(&service, overrides.at(&service, r))
         };
+        overrides.complete_fallbacks(&mut route, r);
         route.operations = operations::operations(&route, base_table, table.openapi.as_ref().or(base_table.openapi.as_ref()), known, r);
         Some(Arc::new(route))
     });

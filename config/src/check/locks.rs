@@ -63,7 +63,10 @@ pub(super) fn enforce(route: &mut RouteTable, defaults: &DefaultsTable, r: &mut 
     }
     for lock in defaults.locked.iter() {
         let of_route = broken_by_route(lock.value, route, defaults);
-        let of_operations = route.operations.0.iter().filter_map(|(_, operation)| broken_by_operation(lock.value, operation, defaults));
+        // An operation that the body chooses asks for these in addition to its route.
+        let is_added = (route.mcp.value || route.operations_by.is_some()) && matches!(lock.0, "scopes" | "roles" | "claims");
+        let operations = if is_added { &[] } else { &route.operations.0[..] };
+        let of_operations = operations.iter().filter_map(|(_, operation)| broken_by_operation(lock.value, operation, defaults));
         for at in of_route.into_iter().chain(of_operations) {
             let help = match lock.0 {
                 "limit" | "deny" | "process" => "remove it; what a route writes here counts in addition to the default",

@@ -5,7 +5,7 @@
 
 use super::Definitions;
 use crate::{
-    Endpoint, HostHeaderPolicy, ListenerConfig, ListenerName, Route, RouteAction, RoutingRequest, RoutingTable, ServiceConfig, ValueMatch,
+    Endpoint, HostHeaderPolicy, ListenerConfig, ListenerName, Route, RoutingRequest, RoutingTable, ServiceConfig, ValueMatch,
     file::ConfigReader, problem::codes, routing_table::SegmentHashBuilder,
 };
 use http::{HeaderMap, HeaderValue, Method};
@@ -53,9 +53,8 @@ pub(super) fn leads_to_listener(service: &ServiceConfig, listeners: &[Arc<Listen
 fn routes_by_service(routes: &RoutingTable) -> HashMap<&str, Vec<&Arc<Route>>, SegmentHashBuilder> {
     let mut by_service: HashMap<_, Vec<_>, _> = HashMap::default();
     for route in routes.iter() {
-        let RouteAction::Forward(forward) = &route.action else { continue };
-        for (service, _) in forward.split.iter().filter(|(_, weight)| *weight > 0) {
-            by_service.entry(service.name.as_str()).or_default().push(route);
+        for to in route.destinations().into_iter().filter(|to| to.gets_request() && to.weight() != Some(0)) {
+            by_service.entry(to.name().as_str()).or_default().push(route);
         }
     }
     by_service
@@ -78,8 +77,7 @@ fn returning_listener(
         if route.index == start.index {
             return Some(listener.name.clone());
         }
-        let RouteAction::Forward(forward) = &route.action else { return None };
-        service = forward.split.iter().map(|(service, _)| service).find(|service| target_listener(service, listeners).is_some())?;
+        service = route.services().into_iter().find(|service| target_listener(service, listeners).is_some())?;
     }
     None
 }
@@ -93,6 +91,11 @@ fn target_listener<'l>(service: &ServiceConfig, listeners: &[&'l Arc<ListenerCon
         };
         listeners.iter().find(is).copied()
     })
+}
+
+/// Whether an endpoint of the service is the socket that is bound to `bind`.
+pub(super) fn leads_to(service: &ServiceConfig, bind: SocketAddr) -> bool {
+    service.endpoints.iter().filter_map(address).any(|address| reaches(address, bind))
 }
 
 fn address(endpoint: &Endpoint) -> Option<SocketAddr> {
@@ -156,8 +159,9 @@ impl SampleRequest {
     /// Changes the loop check's sample request as forwarding it by this route to this service would. Returns `None` if the result cannot be
     /// predicted from the configuration, as when the route rewrites the path or edits headers.
     fn apply_forward(&mut self, route: &Route, service: &ServiceConfig) -> Option<()> {
-        let rewrite = &route.request;
-        if rewrite.path.is_some() || !rewrite.headers.is_empty() || rewrite.has_query_edits() {
+        let routes = [route].into_iter().chain(route.inner_routes().map(|inner| &**inner));
+        let mut rewrites = routes.flat_map(|route| route.fallbacks().iter().map(|fallback| &fallback.request).chain([&*route.request]));
+        if rewrites.any(|rewrite| rewrite.path.is_some() || !rewrite.headers.is_empty() || rewrite.has_query_edits()) {
             return None;
         }
         let endpoint = service.endpoints.first()?;

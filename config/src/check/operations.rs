@@ -14,8 +14,8 @@ use super::{
     route::{self, cost},
 };
 use crate::{
-    ApiOperation, ApiSegment, NetworkRules, OpenApiUse, PathRewrite, PathSegment, PathTemplatePart, Route, RouteAction, RouteDocument,
-    RouteId, RouteOperation, RouteOperations,
+    ApiOperation, ApiSegment, NetworkRules, OpenApiUse, PathRewrite, PathSegment, PathTemplatePart, Route, RouteDocument, RouteId,
+    RouteOperation, RouteOperations,
     file::{
         ConfigReader, RouteTable,
         bodies::{OpenApiChoice, OperationTable},
@@ -46,10 +46,9 @@ pub(super) fn operations(
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,
 ) -> Option<Box<RouteOperations>> {
-    let RouteAction::Forward(forward) = &route.action else { return None };
     let at = own.map(|own| own.at).or(table.r#match.as_ref().map(|written| written.at)).unwrap_or(table.meta.at);
-    let (first, _) = forward.split.first()?;
-    if let Some((other, _)) = forward.split.iter().find(|(service, _)| service.openapi != first.openapi)
+    let first = route.sides().next()?;
+    if let Some(other) = route.sides().find(|service| service.openapi != first.openapi)
         && own.is_none()
     {
         let message = format!("services `{}` and `{}` of this split differ in `openapi`", first.name, other.name);
@@ -99,6 +98,36 @@ pub(super) fn operations(
     // All are checked, also after an error.
     let routes = routes.collect::<Vec<_>>().into_iter().collect::<Option<_>>()?;
     Some(Box::new(RouteOperations { document, routes }))
+}
+
+/// Returns the OpenAPI document of the service of a fallback or an operation. `route` is the one that was made for it.
+pub(super) fn service_document(route: &Route) -> Option<Arc<RouteDocument>> {
+    let service = route.sides().next()?;
+    let used = service.openapi.as_ref()?;
+    let of_service = service.base_path.as_deref().map(segments).unwrap_or_default();
+    let bases = bases(used, route, &Reach::of_endpoints(route), false, &of_service);
+    let base = bases.iter().find(|base| reaches_any(route, used, base)).unwrap_or(&bases[0]).clone();
+    Some(Arc::new(RouteDocument { used: used.clone(), is_of_service: true, base, route: route.id.clone() }))
+}
+
+fn reaches_any(route: &Route, used: &OpenApiUse, base: &Segments) -> bool {
+    let reach = Reach::of_endpoints(route);
+    used.document.operations.iter().any(|operation| takes_method(route, &operation.method) && reach.includes(base, operation))
+}
+
+/// Warns if the OpenAPI document of a fallback's or an operation's service has none of the requests that the service would get.
+pub(super) fn warn_of_unreached_documents(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
+    let unreached = |route: &Route| {
+        let document = route.service_document().filter(|it| !reaches_any(route, &it.used, &it.base))?;
+        let service = &route.sides().next()?.name;
+        Some(format!("`{}` reaches no operation of `{}`, the document of service `{service}`", route.id, document.used.document.file))
+    };
+    let of_fallbacks =
+        |route: &Route| route.fallbacks().iter().filter(|it| it.terms.document.is_some()).find_map(|it| unreached(&route.for_fallback(it)));
+    if let Some(message) = of_fallbacks(route).or_else(|| route.inner_routes().find_map(|it| unreached(it).or_else(|| of_fallbacks(it)))) {
+        let help = "give it a path of that document by `request.path`, or write openapi = \"none\" into the route";
+        r.problems.warning(codes::NO_EFFECT, at, message).help(help);
+    }
 }
 
 fn with_settings(
@@ -154,6 +183,9 @@ fn with_settings(
     rules.require.extend(inputs.own(&settings.require.0, r));
     inputs.check_limits(&own_limits, settings.limit.at, r);
     route.rules = rules.unless_empty();
+    let mut overrides = route::Overrides::of(&table, Some(settings));
+    overrides.has_openapi |= route.operation.as_ref().is_some_and(|operation| !operation.document.is_of_service);
+    overrides.complete_fallbacks(&mut route, r);
     if settings.request.is_some() {
         // Reports credentials among the headers that a queue would store.
         drop(queue::enqueue(&route.id, &table, &route.providers, Some(&route.request), known, r));
@@ -182,8 +214,9 @@ fn has_policies(it: &OperationTable) -> bool {
 /// Applies an API operation's own settings that do not depend on the caller's identity, such as rewrites, deadlines and retries, to the
 /// route built for that operation.
 fn with_policies(route: &mut Route, own: &OperationTable, table: &mut RouteTable, r: &mut ConfigReader<'_>) -> Option<()> {
-    let (matcher, RouteAction::Forward(forward)) = (Arc::clone(&route.matcher), route.action.clone()) else { return None };
-    let services: Vec<_> = forward.split.iter().map(|(service, _)| service).collect();
+    let matcher = Arc::clone(&route.matcher);
+    let sides: Vec<_> = route.sides().cloned().collect();
+    let services: Vec<_> = sides.iter().collect();
     if let Some(request) = &own.request {
         if let Some(at) = request
             .path

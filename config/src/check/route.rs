@@ -5,9 +5,12 @@ pub(super) mod cost;
 pub(super) mod fallbacks;
 mod matches;
 mod mirrors;
+pub(super) mod passed_secrets;
+mod service_terms;
 mod unset;
 
 pub(super) use answers::unrouted_answers;
+pub(super) use service_terms::Overrides;
 
 use self::unset::{UNSET, shared_if_equal};
 use super::{
@@ -212,12 +215,15 @@ fn route(
     });
     if let Some(base) = &mut route {
         transparency::apply(base, table, defaults, r);
+        Overrides::of(table, None).complete_fallbacks(base, r);
         match api {
             Some((name, Some(definition))) => base.versions = api::versions(base, table, &definition, &name, known, r).map(Box::new),
             _ => base.operations = operations::operations(base, table, table.openapi.as_ref(), known, r),
         }
         operations::by_body::add(base, table, known, r);
         fallbacks::check(base, inputs_at, r);
+        passed_secrets::warn(base, table, inputs_at, r);
+        operations::warn_of_unreached_documents(base, inputs_at, r);
         if base.inner_routes().next().is_some() {
             base.named_headers = r.header_names.since(begun);
         }

@@ -5,7 +5,7 @@
 
 use super::{ConfigDefinitions, Definitions, api::ApiDefinition, definitions::Uses, limit, queue::QueueDefinition, route::CheckedRoute};
 use crate::{
-    AuthProvider, Limit, Route, RouteAction, RouteId, ServiceConfig,
+    AuthProvider, Destination, Limit, Route, RouteId, ServiceConfig,
     file::ConfigReader,
     findings::Findings,
     recording_source::ExternalInputs,
@@ -168,10 +168,8 @@ fn refer_to_current(route: &mut Arc<Route>, known: &ConfigDefinitions) {
         return;
     }
     let route = Arc::make_mut(route);
-    if let RouteAction::Forward(forward) = &mut route.action {
-        for (service, _) in &mut forward.split {
-            replace(service, |it| it.name.as_str(), &known.services);
-        }
+    for service in route.own_services_mut() {
+        replace(service, |it| it.name.as_str(), &known.services);
     }
     for limit in &mut route.limits {
         replace(limit, |it| it.name.as_str(), &known.limits);
@@ -189,23 +187,15 @@ fn refer_to_current(route: &mut Arc<Route>, known: &ConfigDefinitions) {
             refer_to_current(route, known);
         }
     }
-    if let Some(rules) = route.rules.as_mut().filter(|rules| !rules.fallbacks.is_empty() || rules.body_operations.is_some()) {
-        let rules = Arc::make_mut(rules);
-        for fallback in &mut rules.fallbacks {
-            replace(&mut fallback.service, |it| it.name.as_str(), &known.services);
-        }
-        if let Some(operations) = &mut rules.body_operations {
-            for route in &mut operations.routes {
-                refer_to_current(route, known);
-            }
+    if let Some(rules) = route.rules.as_mut().filter(|rules| rules.body_operations.is_some()) {
+        for route in Arc::make_mut(rules).body_operations.iter_mut().flat_map(|operations| &mut operations.routes) {
+            refer_to_current(route, known);
         }
     }
 }
 
 fn is_outdated(route: &Route, known: &ConfigDefinitions) -> bool {
-    let split = if let RouteAction::Forward(forward) = &route.action { &forward.split[..] } else { &[] };
-    split.iter().any(|(service, _)| successor(service, service.name.as_str(), &known.services).is_some())
-        || route.fallbacks().iter().any(|it| successor(&it.service, it.service.name.as_str(), &known.services).is_some())
+    route.own_destinations().filter_map(Destination::answering).any(|it| successor(it, it.name.as_str(), &known.services).is_some())
         || route.limits.iter().any(|limit| successor(limit, limit.name.as_str(), &known.limits).is_some())
         || route.providers.iter().any(|provider| successor(provider, provider.name.as_str(), &known.providers).is_some())
         || route.inner_routes().any(|route| is_outdated(route, known))

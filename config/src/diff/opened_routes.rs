@@ -7,7 +7,9 @@ mod judge;
 mod moved_operations;
 mod moved_requests;
 
-use crate::{ColdCollect as _, GatewayConfig, LimitMode, ListenerName, ProcessorWithRoute, Route, RoutingRequest, ValueMatch};
+use crate::{
+    BodyOperations, ColdCollect as _, GatewayConfig, LimitMode, ListenerName, ProcessorWithRoute, Route, RoutingRequest, ValueMatch,
+};
 use http::{HeaderMap, Method};
 use judge::{Judge, Loss};
 use std::{
@@ -72,14 +74,18 @@ fn of_operations(judge: Judge<'_>, was: &Route, is: &Route) -> Vec<Arc<str>> {
     fn for_others(route: &Route) -> Option<&Route> {
         Some(route.operation_routes().get(route.body_operations()?.position(None)?)?)
     }
-    if judge.is_loss(was, is) {
+    if judge.is_loss_of_all(was, is) {
         return Vec::new();
     }
     let before = by_id(was);
     let after = by_id(is);
     // An operation that has left an enforced document is refused.
     let refuses_others = after.values().filter_map(|route| route.operation.as_ref()).any(|it| it.document.used.mode == LimitMode::Enforce)
-        || is.body_operations().is_some_and(|operations| !operations.routes.is_empty()) && for_others(is).is_none();
+        || is.body_operations().is_some_and(BodyOperations::is_closed);
+    // Each version has its own list of operations.
+    let versions = was.versions.iter().flat_map(|versions| &versions.routes);
+    let versions = versions.filter_map(|was| Some((was, is.versions.as_ref()?.routes.iter().find(|is| is.id == was.id)?)));
+    let of_versions = versions.filter(|(was, is)| judge.is_loss(was, is)).map(|(was, is)| judge.text(was, is));
     let (was, is) = (for_others(was).unwrap_or(was), for_others(is).unwrap_or(is));
     let mut ids: BTreeSet<&str> = after.keys().copied().cold_collect();
     if !refuses_others {
@@ -89,7 +95,7 @@ fn of_operations(judge: Judge<'_>, was: &Route, is: &Route) -> Vec<Arc<str>> {
         let (was, is) = (*before.get(id).unwrap_or(&was), *after.get(id).unwrap_or(&is));
         judge.is_loss(was, is).then(|| if judge.loss == Loss::Opened { id.into() } else { judge.text(was, is) })
     };
-    ids.into_iter().filter_map(of_id).collect()
+    of_versions.chain(ids.into_iter().filter_map(of_id)).collect()
 }
 
 fn of_change(judge: Judge<'_>) -> Vec<Arc<str>> {

@@ -2,14 +2,16 @@
 
 use super::{
     RequestTable,
+    quantity::BoundedInt,
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     section::section,
+    value::SpannedList,
     value_schema::ValueSchema,
 };
 use crate::source_text::Spanned;
 
 section! {
-    /// A failover service, which receives a request if the previous service is unreachable or returns 429 or 5xx.
+    /// A failover service, which receives a request if the previous service is down or returns one of `statuses`.
     FallbackTable {
         /// Name of the service to fail over to.
         service: SharedStr = required,
@@ -18,6 +20,8 @@ section! {
         /// Whether to fail over to this service also when the previous service has not responded within `first_byte`. Both services may
         /// then execute the request.
         after_timeout: bool = false,
+        /// Response statuses of the previous service that lead to this one. Default: 429 and all from 500 to 599.
+        statuses: SpannedList<BoundedInt<400, 599>>,
     }
 }
 

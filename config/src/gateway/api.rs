@@ -90,6 +90,15 @@ impl HeaderEdits {
 }
 
 impl RequestRewrite {
+    /// Returns these changes without the parameters that `later` does not keep. `later` is for another service.
+    pub(crate) fn kept_by(&self, later: &Self) -> Self {
+        let mut kept = self.clone();
+        kept.query_set.retain(|(name, _)| !later.removes_parameter(name.as_bytes()));
+        kept.query_templates.retain(|(name, _)| !later.removes_parameter(name.as_bytes()));
+        kept.query_masked.retain(|name| !later.removes_parameter(name.as_bytes()));
+        kept
+    }
+
     /// Returns these request changes followed by `later`, whose path rewrite replaces this one's. A header or parameter that `later`
     /// removes or sets is not set first, because its value may be the secret for another service.
     pub(crate) fn then(&self, later: Self) -> Self {
@@ -100,12 +109,14 @@ impl RequestRewrite {
         }
         query_set.retain(|(name, _)| !later.replaces_parameter(name.as_bytes()));
         query_templates.retain(|(name, _)| !later.replaces_parameter(name.as_bytes()));
+        let mut query_masked = self.query_masked.clone();
+        query_masked.retain(|name| !later.replaces_parameter(name.as_bytes()));
         Self {
             headers: headers.then(later.headers),
             path: later.path.or_else(|| self.path.clone()),
             query_set: chained(&query_set, later.query_set),
             query_templates: chained(&query_templates, later.query_templates),
-            query_masked: chained(&self.query_masked, later.query_masked),
+            query_masked: chained(&query_masked, later.query_masked),
             query_remove: chained(&self.query_remove, later.query_remove),
             query_keep: kept_by_both(&self.query_keep, later.query_keep),
             keep: kept_by_both(&self.keep, later.keep),

@@ -78,7 +78,7 @@ pub struct OpenApiUse {
 }
 
 /// An OpenAPI document as one route uses it.
-#[derive(Debug)]
+#[derive(PartialEq, Debug)]
 pub struct RouteDocument {
     pub used: OpenApiUse,
     /// Whether the OpenAPI document describes requests as endpoints receive them, rather than as callers send them.

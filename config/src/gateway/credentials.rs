@@ -13,6 +13,9 @@ use std::{
     sync::Arc,
 };
 
+/// The headers in which upstream APIs expect their keys.
+pub const KEY_HEADERS: [&str; 4] = ["authorization", "api-key", "x-api-key", "x-goog-api-key"];
+
 /// The credentials that requests to a service's endpoints carry. URLs in them begin with `http://` or `https://`, and have a host but no
 /// user or password.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -31,6 +34,13 @@ pub enum UpstreamCredentials {
     Oauth2(OAuthClient),
     AzureManagedIdentity(ManagedIdentity),
     AzureWorkloadIdentity(WorkloadIdentity),
+}
+
+impl UpstreamCredentials {
+    /// Returns the name of the header that carries the credentials.
+    pub fn header(&self) -> &str {
+        if let Self::Header { name, .. } = self { name.as_str() } else { "authorization" }
+    }
 }
 
 /// A client of an OAuth 2.0 token endpoint (RFC 6749, section 4.4).

@@ -193,7 +193,11 @@ impl Route {
         if !self.fallbacks().is_empty() {
             let describe = |it: &crate::Fallback| {
                 let request = self.for_fallback(it).describe()["request"].take();
-                json!({ "service": it.service.name, "request": request, "after_timeout": it.after_timeout })
+                let mut fallback = json!({ "service": it.service.name, "request": request, "after_timeout": it.after_timeout });
+                if let Some(statuses) = &it.statuses {
+                    fallback["statuses"] = json!(statuses);
+                }
+                fallback
             };
             route["fallback"] = self.fallbacks().iter().map(describe).collect();
         }

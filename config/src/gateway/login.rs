@@ -127,7 +127,10 @@ impl LoginPolicy {
             ClaimRead::Roles => ClaimUse::whole(roles),
             ClaimRead::All => ClaimUse::ALL,
         });
-        let required = route.access.claims.iter().map(|(name, values)| (&**name, values)).chain([(roles, &route.access.roles)]);
+        // The session is checked before the body names its operation.
+        let of_operations = route.body_operations().into_iter().flat_map(|operations| &operations.routes).map(|inner| &inner.access);
+        let rules = [&route.access].into_iter().chain(of_operations);
+        let required = rules.flat_map(move |it| it.claims.iter().map(|(name, values)| (&**name, values)).chain([(roles, &it.roles)]));
         let compared = required.flat_map(|(name, required)| required.values.iter().map(move |value| ClaimUse { name, value: Some(value) }));
         let is_opa =
             |provider: &Arc<AuthProvider>| matches!(&provider.method, AuthMethod::External(it) if it.protocol == ExternalAuthProtocol::Opa);

@@ -9,20 +9,21 @@ mod mirror;
 mod rules;
 mod transparency;
 
+pub(crate) use alternatives::ServiceTerms;
 pub use alternatives::{BodyOperation, BodyOperations, Fallback, OTHER_OPERATIONS};
 pub(crate) use answers::ErrorSelector;
 pub use answers::{CookieFlags, ErrorPage, ErrorPages, FileFolder};
 pub use content_types::content_type_of;
 pub use cost::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, ModelApi, ModelSign, ReportedCost};
-pub use destinations::Destination;
+pub use destinations::{Destination, Way};
 pub use mirror::Mirror;
 pub use rules::{ErrorService, ObjectRules, RouteRefusal, RouteRules, SplitShare};
 pub use transparency::{TRANSPARENT_TIMEOUT, TransparentListener};
 
 use crate::{
     AccessRules, AuthMethod, AuthProvider, AuthRule, BodyStep, BodyValidation, ByteSize, CachePolicy, Deadlines, Enqueue, Expression,
-    HeaderEditValue, KeyPart, Limit, ListenerName, NamedHeaders, PathPattern, ProviderName, RetryPolicy, RouteId, RouteImportance,
-    RouteOperation, RouteOperations, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate, ValueTemplatePart,
+    HeaderEditValue, JsonEdits, KeyPart, Limit, ListenerName, NamedHeaders, PathPattern, ProviderName, RetryPolicy, RouteId,
+    RouteImportance, RouteOperation, RouteOperations, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate, ValueTemplatePart,
     names::route_id_from_match,
 };
 use http::{HeaderName, HeaderValue, Method};
@@ -175,10 +176,11 @@ impl Route {
     }
 
     /// Returns the CEL expressions that compute values of headers and query parameters, each with the route key that contains it: `request`
-    /// or `response`.
+    /// or `response`. Those of the route's fallbacks are among them.
     pub fn computed_values(&self) -> impl Iterator<Item = (&'static str, &Arc<Expression>)> {
-        let of_query = self.request.query_templates.iter().map(|(_, template)| ("request", template));
-        let sides = [("request", &self.request.headers), ("response", &self.response.headers)].into_iter();
+        let requests = || [&*self.request].into_iter().chain(self.fallbacks().iter().map(|fallback| &fallback.request));
+        let of_query = requests().flat_map(|request| &request.query_templates).map(|(_, template)| ("request", template));
+        let sides = requests().map(|request| ("request", &request.headers)).chain([("response", &self.response.headers)]);
         let sides = sides.chain(self.response.on_success.as_deref().map(|edits| ("response", edits)));
         let of_headers = sides.flat_map(|(key, edits)| {
             let values = edits.set.iter().chain(&edits.add);
@@ -392,6 +394,10 @@ impl RequestRewrite {
             Some(method) if *sent != Method::HEAD => method,
             _ => sent,
         }
+    }
+
+    pub fn json_edits(&self) -> impl Iterator<Item = &JsonEdits> {
+        self.body.iter().filter_map(|step| if let BodyStep::Json(edits) = step { Some(&**edits) } else { None })
     }
 
     pub fn has_query_edits(&self) -> bool {

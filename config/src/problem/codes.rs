@@ -342,6 +342,12 @@ codes! {
     /// `[defaults]` has locked `scopes`, `roles` or `claims`, and the route names only providers in shadow mode, so every caller passes. A
     /// node serves such a file or stored document, and `shoal apply` refuses a change that adds another such route.
     EVADED_LOCK = "W4035";
+    /// A secret that is meant for one service also reaches another: a mirror, a fallback, or the service of an operation. Each service gets
+    /// only its own `credentials`, but all of them get the route's `request` and the caller's headers.
+    PASSED_SECRET = "W4036";
+    /// A route leads to the admin API, and others can act as the operator who has signed in there: a service or processor that gets the
+    /// operator's token, or pages of other origins, because the route has `cors` and hides `Origin` from the admin API.
+    EXPOSED_OPERATOR = "W4037";
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ fn a_session_holds_each_claim_that_its_route_can_read() {
         ("require = \"!has(claim.blocked) && 'a' in roles\"", "blocked roles sub"),
         ("request.set.x-a = '{claim.a.b}'\nresponse.set.x-c = { expr = 'claim.c' }", "a.b c sub"),
         ("request.json.set.a = '{claim.a}'\nrequest.query.set.b = '{claim.b}'", "a b sub"),
+        ("mcp = true\noperations.a.roles = ['boss']", "roles=boss sub"),
         ("request.body.template = 'body.j2'", " sub"),
         ("limit = '1/s per claim:a'\ncache.per = 'claim:b'", "a b sub"),
         ("limit = 'named'\n[limit.named]\nrate = '1/s'\nkey = 'claim:a'\nwhen = 'has(claim.b)'", "a b sub"),

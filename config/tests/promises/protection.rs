@@ -103,3 +103,44 @@ fn a_route_that_takes_some_paths_or_hosts_of_a_guarded_one_opens_it() {
         assert_eq!(!of_texts(&before, &format!("{before}{}", route("other", other, "")))[0].is_empty(), is_opened, "{guarded} {other}");
     }
 }
+
+#[test]
+fn a_list_of_operations_and_what_chooses_among_them_protect_a_route() {
+    let tools = |keys: &str| format!("[auth.keys]\ntype = 'api_key'\n{}", route("tools", "/mcp", &format!("scopes = ['use']\n{keys}")));
+    let closed = tools("mcp = true\noperations.read = {}");
+    for (keys, weakened) in [
+        ("mcp = true\noperations.read.scopes = ['read']", ""),
+        ("mcp = true", "tools in `operations`"),
+        ("mcp = true\noperations = { read = {}, '*' = {} }", "tools in `operations`"),
+        ("operations_by = 'body:kind'\noperations.read = {}", "tools in `operations`"),
+    ] {
+        assert_eq!(of_texts(&closed, &tools(keys)), ["", weakened], "{keys}");
+    }
+    let rest = route("rest", "/**", "");
+    assert_eq!(
+        of_texts(&(route("tools", "/mcp", "mcp = true\noperations.read = {}") + &rest), &rest),
+        ["", "tools (by rest) in `operations`"]
+    );
+}
+
+#[test]
+fn a_secret_or_an_operators_token_that_reaches_another_service_is_warned_of() {
+    let others = "[node]\nstate_dir = 'state'\n[service.console]\nendpoints = ['http://127.0.0.1:9901']\n\
+        [service.other]\nendpoints = ['http://127.0.0.1:1']\ncredentials = { type = 'header', name = 'api-key', value.env = 'KEY' }\n\
+        [auth.people]\ntype = 'oidc'\nissuer = 'https://id.test'\nclient_id = 'a'\nclient_secret.env = 'KEY'\nforward = true\n\
+        [[route]]\nmatch = 'console.test/**'\nservice = 'console'\n";
+    for (console, keys, code) in [
+        ("", "auth = 'none'\nmirror = 'other'", ""),
+        ("", "auth = 'none'\nmirror = 'other'\nrequest.set.api-key = 'a'", "W4036"),
+        ("", "auth = 'none'\nmirror = 'other'\nrequest.path.expand = '/${KEY}/a'", "W4036"),
+        ("", "auth = 'none'\nfallback = 'other'", "W4036"),
+        ("", "auth = 'none'\nfallback = { service = 'other', request.remove = ['authorization'] }", ""),
+        ("", "", "W4037"),
+        ("request.remove = ['origin']\ncors.origins = 'https://shop.test'", "auth = 'none'", "W4037"),
+    ] {
+        let text = format!("{SERVICE}{others}{console}\n{}", route("a", "/a", keys));
+        let loaded = Files::new(&[("shoal.toml", &text)]).env("KEY", "0123456789abcdef").load("shoal.toml");
+        let codes = loaded.problems.iter().map(|problem| problem.code.to_string());
+        assert_eq!(String::from_iter(codes.filter(|code| code.starts_with('E') || ["W4036", "W4037"].contains(&&**code))), code, "{keys}");
+    }
+}

@@ -18,6 +18,7 @@ pub(crate) mod loop_marks;
 pub mod otlp_exporter;
 pub mod pressure;
 pub mod reload_request;
+pub mod service_outcomes;
 pub mod snapshot;
 pub mod start_error;
 pub mod status;

@@ -11,6 +11,7 @@ mod bans;
 mod bodies;
 pub mod cache;
 mod caller_body;
+mod choice;
 mod compression;
 mod conditions;
 pub mod connection;
@@ -28,6 +29,7 @@ mod error_pages;
 mod error_service;
 mod fallback;
 pub mod files;
+mod final_slash;
 mod finish;
 mod forward;
 mod grpc_call;
@@ -45,8 +47,9 @@ mod mcp;
 mod mirror;
 pub(crate) mod open_streams;
 mod operation;
+mod operation_list;
+mod outgoing;
 mod overload;
-mod own_request;
 mod places;
 mod prepare;
 mod pressure;
@@ -61,6 +64,7 @@ mod sent_path;
 mod sent_values;
 mod set_cookie;
 mod step;
+mod stream_usage;
 mod template_context;
 pub mod token_service;
 mod transform;
@@ -73,6 +77,7 @@ mod whole_response;
 pub use action::{ForwardTarget, ResolvedAction};
 pub(crate) use bodies::BodyResources;
 pub use bodies::{BodyProspect, ForeseenChecks, foresee_checks, prospect as body_prospect};
+pub use choice::SkippedServices;
 pub use conditions::ExpressionUse;
 pub use context::RequestContext;
 pub use early_answer::EarlyAnswer;
@@ -129,6 +134,7 @@ pub async fn admit<'a>(
     kept: &'a mut routing::KeptRoute,
     hooks: &mut impl AdmitHooks,
 ) -> Admission<'a> {
+    // Route. Session cookies are taken out first, so that no later step passes them on. Built-in paths win over routes.
     let mut checked = head::check(parts, arrival, hooks)?;
     if let Some(logins) = &arrival.snapshot.logins {
         login::begin(logins, &mut checked, parts, arrival, hooks)?;
@@ -142,22 +148,29 @@ pub async fn admit<'a>(
         return Err(EarlyAnswer::Page(ListenerPage::Resource, Box::new(checked)));
     }
     let live = routing::find_route(&mut checked, parts, arrival, kept, hooks)?;
+    // Every rule has to see the headers that the endpoint gets, and placeholders read them before credentials are removed.
     transparency::begin(live, &mut checked, parts, arrival, hooks)?;
     sent_values::keep(live, &mut checked, parts);
+    // A version has its own document, and an operation its own `auth`. Other readings of the path are compared with both.
     let live = routing::choose_version(live, &checked, parts, hooks)?;
     routing::check_route(live, &mut checked, parts, arrival, hooks)?;
     let mut live = routing::choose_operation(live, &checked, parts, hooks)?;
     sent_path::check(live, &mut checked, parts, arrival)?;
+    // Caller. Bans and pressure need to know it, and precede all that waits, because hashes, issuers and bodies are what a flood costs.
     let mut caller = identify::from_memory(live, parts, &checked, hooks);
     identify::remove_from_query(live, &mut checked, hooks);
     bans::check_on_route(live, &checked, &caller, hooks)?;
     pressure::check(live, &checked, &caller, parts, hooks)?;
     when(caller.is_pending(), || identify::by_waiting(&mut caller, live, &checked, parts, body, hooks)).await?;
+    // The body is read only for an accepted caller. Its operation brings conditions, services and limits, so it precedes those.
     let matched = live;
-    when(live.has_body_operations, || operation::choose(&mut live, &mut caller, &checked, parts, body, hooks)).await?;
+    when(live.has_body_operations, || operation::choose(&mut live, &mut caller, &mut checked, parts, body, arrival, hooks)).await?;
     conditions::evaluate(live, &mut checked, &mut caller, parts, hooks);
-    let chosen = action::choose_service(live, &checked, &caller, parts, hooks);
+    // Destination. It precedes overload, which is that of one service. Both precede the limits, so that a shed request is not charged.
+    let chosen = choice::first(&mut live, &mut checked, &mut caller, parts, arrival, hooks);
     overload::check(chosen, live, &checked, &caller, parts, hooks)?;
+    // Limits. A slot can be given back and a token cannot, so slots come first. A refused caller is charged before it is told, to slow
+    // down guessing. For others, another node or a store is asked last, once nothing here can refuse them.
     let places = places::take(live, &checked, &caller, parts, hooks)?;
     let mut taken = limits::take(live, &checked, &caller, parts, hooks)?;
     when(taken.is_undecided() && caller.is_refused(), || limits::take_remotely(&mut taken, &checked, None, parts, hooks)).await?;
@@ -181,21 +194,25 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
     when(caller_body::is_unneeded(&body, &admission), || caller_body::discard(&mut body, parts, context)).await;
     let Ok(admitted) = &mut admission else { return apart(|| early_answer::respond(admission, parts, body, context)).await };
     when(caller_body::is_declared_empty(&body, parts, admitted), || caller_body::confirm_empty(&mut body, connection)).await?;
+    // Processors come first, because all later steps work on what they leave. The steps up to `prepare::action` read the caller's headers,
+    // which it takes away. The copy for fallbacks is made last of them, so that it has nothing of one service.
     let mut awaited = None;
     when(admitted.live_route.has_processors, || process::request(&mut awaited, admitted, parts, &mut body, context)).await?;
     cost::begin(admitted, parts, context);
     error_service::begin(admitted, parts);
     cache::begin(admitted, context);
     let compression = ResponseCompression::of_route(admitted.live_route, parts);
-    if admitted.live_route.is_mcp {
-        mcp::begin(admitted, parts, context)?;
+    if admitted.live_route.may_list_operations {
+        mcp::remove_mark(admitted.live_route, &mut parts.headers);
+        operation_list::ask(parts);
     }
     let mut spare = None;
-    when(admitted.live_route.fallbacks.is_some(), || fallback::begin(&mut spare, admitted, parts, &mut body, context)).await?;
+    when(admitted.live_route.may_send_again, || fallback::begin(&mut spare, admitted, parts, &mut body, context)).await?;
     let mut action = prepare::action(admitted, parts, body, context);
     if whole_response::takes(admitted.live_route) {
         whole_response::ask(&mut awaited, &mut action, admitted, parts, context);
     }
+    // Only a valid request is copied or looked up in the cache. Both need it before it is translated to gRPC.
     when(admitted.live_route.route.files.is_some(), || files::try_first(&mut action, admitted, parts, context)).await?;
     when(bodies::takes(admitted.live_route, &action, context), || bodies::check_request(&mut action, admitted, parts, context)).await?;
     let copies = mirror::copy(&mut action, admitted, context);
@@ -223,12 +240,17 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
     };
 
     // Finish: changes the response for its caller.
+    // The cost is read from the endpoint's own bytes. Mirrors and purges need the response before it is changed for this caller.
     cost::watch(&mut response, &action, context);
     when(grpc_call::is_open(&action, context), || grpc_call::finish(&mut action, &mut response, context)).await?;
     mirror::send(copies, &mut response, context);
     cache::finish(&mut response, admitted, context);
     when(whole_response::takes(admitted.live_route), || whole_response::finish(awaited, &mut response, admitted, context)).await?;
-    when(admitted.live_route.is_mcp, || mcp::finish(&mut response, &action, admitted, parts, context)).await?;
+    if admitted.live_route.may_list_operations {
+        mcp::add_mark(response.headers_mut(), &action, context);
+        apart(|| operation_list::finish(&mut response, admitted, parts, context)).await?;
+    }
+    // The route's edits follow all that shoal writes, so that they win. Compression is last, because no step can read its result.
     finish::adapt_response(&mut response, &action, admitted, context);
     finish::edit_response(&mut response, admitted, context);
     Ok(if let Some(compression) = compression { compression.apply(response, &connection.environment) } else { response })

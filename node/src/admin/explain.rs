@@ -22,7 +22,7 @@ use crate::node::Node;
 use actors::{
     credentials::{api_keys::ApiKeyRegistry, login_throttle::LoginThrottle},
     limiter::{LimitVerdict, Limiter},
-    service::{EndpointReport, EndpointVerdict as HealthVerdict, TriedEndpoints, VerdictReason},
+    service::{EndpointReport, EndpointVerdict as HealthVerdict, TriedEndpoints, VerdictReason, choice::Obstacle},
 };
 use cluster::World;
 use config::{LimitBackend, LimitMode, MissingKeyPolicy, Route};
@@ -32,15 +32,17 @@ use data_plane::{
         auth::certificate_of_pem,
         bans::Bans,
         listeners::ListenerSettings,
-        snapshot::{LiveAction, LiveRoute, RouteService, Snapshot},
+        snapshot::{LiveAction, LiveDestination, LiveRoute, Snapshot},
     },
     outbound::upstream::Upstream,
-    protocol::field_values::seconds_rounded_up,
-    protocol::incoming_body::IncomingBody,
-    protocol::request_target::{RawTarget, mask_parameters},
+    protocol::{
+        field_values::seconds_rounded_up,
+        incoming_body::IncomingBody,
+        request_target::{RawTarget, mask_parameters},
+    },
     request::{
-        Admission, AdmittedRequest, Arrival, EarlyAnswer, ForwardTarget, PLACE_RETRY_AFTER, Rejection, ResolvedAction, admit,
-        body_prospect,
+        Admission, AdmittedRequest, Arrival, EarlyAnswer, ForwardTarget, PLACE_RETRY_AFTER, Rejection, ResolvedAction, SkippedServices,
+        admit, body_prospect,
         cache::{self, CacheProspect},
         connection::ConnectionInfo,
         hints,
@@ -187,9 +189,13 @@ impl ExplainContext<'_> {
             let route = &admitted.live_route.route;
             let method = route.request.method_for(&parsed.parts.method);
             let why_not = why_not_copied(admitted, &parsed.parts.headers, prospect.result);
-            trace.rules.extend(route.mirrors().iter().map(|mirror| ExplainedRule::of_mirror(mirror, route, method, why_not)));
-            let fallbacks = route.fallbacks().iter().zip(admitted.live_route.fallbacks());
-            trace.rules.extend(fallbacks.map(|(fallback, live)| ExplainedRule::of_fallback(fallback, route, live.takes_all(began))));
+            let own = trace.route.as_deref().unwrap_or(admitted.live_route);
+            trace.rules.extend(own.route.mirrors().iter().map(|mirror| ExplainedRule::of_mirror(mirror, route, method, why_not)));
+            let skipped = parsed.parts.extensions.get::<SkippedServices>().map_or(&[][..], |skipped| &skipped.0);
+            let fallbacks = own.fallbacks().enumerate();
+            trace
+                .rules
+                .extend(fallbacks.map(|(at, it)| ExplainedRule::of_fallback(&it.config, route, skipped.get(at).map(|(_, why)| *why))));
             explained_cache(prospect, route)
         });
         let route = trace.route.as_ref().map(|live| &*live.route);
@@ -252,7 +258,7 @@ impl ExplainContext<'_> {
         let mut split = Vec::new();
         let mut by = ServiceChoiceReason::Only;
         if let LiveAction::Forward(to) = &live.action {
-            for RouteService { upto, service, .. } in &to.split {
+            for LiveDestination { upto, service, .. } in &to.split {
                 split.push((service.service.name.to_string(), upto - before));
                 before = *upto;
             }
@@ -264,13 +270,11 @@ impl ExplainContext<'_> {
         }
         let now = self.world.now();
         let endpoints = target.to.service.endpoints.load();
-        let marked = self.cache.and_then(|cache| {
-            data_plane::request::endpoint_cookie::marked_endpoint(&target.to.service, &parts.headers, || {
-                cache.secret.load().cookie_writer()
-            })
-        });
+        let affinity = target.endpoint(live, &parts.headers, || Some(self.cache?.secret.load().cookie_writer()));
         let method = live.route.request.method_for(&parts.method);
-        let picked = endpoints.balancer.peek(self.world.random_u64(), now, marked.or(target.affinity), TriedEndpoints::default());
+        let none = TriedEndpoints::default();
+        let picked =
+            endpoints.for_affinity(affinity, none, now, || endpoints.balancer.peek(self.world.random_u64(), now, affinity.key(), none));
         let reports = target.to.service.state.report(now).endpoints.into_iter();
         let is_sent_raw = live.route.transparent && target.path.as_str() == parts.uri;
         let sent = if is_sent_raw { parts.extensions.get::<RawTarget>() } else { None };
@@ -338,14 +342,20 @@ impl ExplainContext<'_> {
 }
 
 impl ExplainedRule {
-    fn of_fallback(fallback: &config::Fallback, route: &Route, takes_all: bool) -> Self {
-        let (result, reason) = match (takes_all, fallback.after_timeout) {
-            (true, _) => ("in_use", "the service before it has asked for a pause by Retry-After"),
-            (false, true) => ("ready", "if the service before it is unreachable, answers 429 or 5xx, or not in time"),
-            (false, false) => ("ready", "if the service before it is unreachable, or answers 429 or 5xx"),
+    /// `skipped` is why the service before the fallback is not asked.
+    fn of_fallback(fallback: &config::Fallback, route: &Route, skipped: Option<Obstacle>) -> Self {
+        let statuses = fallback.statuses.as_ref().map_or("429 or 5xx".into(), |all| format!("one of {all:?}"));
+        let (result, reason) = match skipped {
+            Some(Obstacle::Paused) => ("in_use", "the service before it has asked for a pause by Retry-After".into()),
+            Some(Obstacle::Drained) => ("in_use", "all endpoints of the service before it are drained".into()),
+            Some(Obstacle::Down) => ("in_use", "the service before it has no healthy endpoint".into()),
+            None if fallback.after_timeout => {
+                ("ready", format!("if the service before it is unreachable, answers {statuses}, or not in time"))
+            }
+            None => ("ready", format!("if the service before it is unreachable, or answers {statuses}")),
         };
         let (text, place) = (fallback.service.name.to_string(), route.place.to_string());
-        Self { key: "fallback".into(), text, place, result: result.into(), reason: Some(reason.into()) }
+        Self { key: "fallback".into(), text, place, result: result.into(), reason: Some(reason) }
     }
 
     fn of_mirror(mirror: &config::Mirror, route: &Route, method: &http::Method, why_not: Option<&str>) -> Self {

@@ -165,10 +165,11 @@ fn operations(route: &Route) -> impl Iterator<Item = (&RouteId, &RouteOperation)
 }
 
 fn target(route: &Route) -> String {
+    let sides = route.sides().map(|service| service.name.as_str()).collect::<Vec<_>>().join(", ");
     if let Some(enqueue) = &route.enqueue {
         let then = enqueue.queue.deliver.as_ref().map_or(String::new(), |deliver| format!(", then {}", deliver.service));
         return match &route.action {
-            RouteAction::Forward(to) if enqueue.is_on_request => format!("{} or queue {}", to.split[0].0.name, enqueue.queue.name),
+            RouteAction::Forward(_) if enqueue.is_on_request => format!("{sides} or queue {}", enqueue.queue.name),
             RouteAction::Forward(_) => format!("queue {}{then}", enqueue.queue.name),
             RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files => {
                 format!("status of requests in queue {}", enqueue.queue.name)
@@ -177,7 +178,7 @@ fn target(route: &Route) -> String {
     }
     let files = route.files.as_ref().map(|files| format!("files {}", files.folder.display()));
     let action = match &route.action {
-        RouteAction::Forward(forward) => forward.split.iter().map(|(service, _)| service.name.as_str()).collect::<Vec<_>>().join(", "),
+        RouteAction::Forward(_) => sides,
         RouteAction::Redirect(redirect) => format!("redirect {}", redirect.status),
         RouteAction::Respond(respond) => format!("respond {}", respond.status),
         RouteAction::Files => return files.unwrap_or_default(),
@@ -188,8 +189,7 @@ fn target(route: &Route) -> String {
 }
 
 fn services<'s>(snapshot: &'s Snapshot, route: &'s Route) -> impl Iterator<Item = &'s Arc<LiveService>> {
-    let split = if let RouteAction::Forward(forward) = &route.action { &forward.split[..] } else { &[] };
-    split.iter().filter_map(|(service, _)| snapshot.service(&service.name))
+    route.sides().filter_map(|service| snapshot.service(&service.name))
 }
 
 fn transcoder(service: &LiveService) -> Option<Arc<Transcoder>> {

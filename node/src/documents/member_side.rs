@@ -8,7 +8,7 @@ use super::{
     transfer::{BLOBS_PAGE, blobs_page},
     trial_endpoints::endpoints_to_try,
     trial_watch::TrialWatch,
-    verdict::QUEUE_PREFIX,
+    verdict::{QUEUE_PREFIX, SERVICE_PREFIX},
 };
 use actors::service::endpoint_list::LocatedEndpoint;
 use bytes::Bytes;
@@ -255,6 +255,9 @@ impl Documents {
         let watch = trial.and_then(|trial| self.serving.state().watches.get(&trial).cloned());
         let queues = self.node.queues.all().into_iter().filter(|queue| watch.as_ref().is_none_or(|watch| watch.changes_queue(&queue.name)));
         seen.answers.extend(queues.map(|queue| (format!("{QUEUE_PREFIX}{}", queue.name), queue.status().answers)));
+        let services = snapshot.services.iter().filter(|live| watch.as_ref().is_none_or(|watch| watch.concerns(&live.service.name)));
+        let services = services.map(|live| (&live.service.name, live.outcomes.before_fallback())).filter(|(_, answers)| answers.total > 0);
+        seen.answers.extend(services.map(|(name, answers)| (format!("{SERVICE_PREFIX}{name}"), answers)));
         if let Some(watch) = watch {
             (seen.changed_routes, seen.waiting) = (watch.changed_routes(), watch.waiting(&snapshot));
             seen.earlier_failures = watch.earlier_failures(&snapshot, &seen.answers);

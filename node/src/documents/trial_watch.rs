@@ -1,7 +1,7 @@
 //! What a member records when it begins a canary trial, so that it can tell what the configuration change has caused from what was under
 //! way before.
 
-use super::trial_endpoints::used_services;
+use super::{trial_endpoints::used_services, verdict::SERVICE_PREFIX};
 use config::{ColdCollect as _, GatewayConfig, Route, ServiceName};
 use data_plane::{
     live::{
@@ -27,6 +27,8 @@ pub(super) struct TrialWatch {
     changed_routes: BTreeSet<String>,
     /// Queues that are new or changed, or whose service is changed.
     changed_queues: BTreeSet<String>,
+    /// The services of the changed routes.
+    services: BTreeSet<ServiceName>,
     pub(super) endpoints: EndpointWatch,
 }
 
@@ -40,17 +42,23 @@ impl TrialWatch {
         let changed = diff.affected_routes(draft);
         let used = served.gateway.routes.iter().flat_map(|route| route.services()).map(|service| service.name.clone()).cold_collect();
         let watched = used_services(draft, changed.iter().copied()).into_keys().cloned().collect();
+        let services = changed.iter().flat_map(|route| route.services()).map(|service| service.name.clone()).cold_collect();
         let changed_routes = changed.iter().map(|route| route.id.to_string()).collect();
         let delivering = draft.queues.iter().filter(|queue| leads_to_changed(&queue.route)).map(|queue| queue.config.name.to_string());
         let changed_queues = diff.queues.added.iter().chain(&diff.queues.changed).map(ToString::to_string).chain(delivering).collect();
         let endpoints = EndpointWatch::begin(served, upstreams, &used, watched);
-        Self { endpoints, served: served.gateway.clone(), used, changed_routes, changed_queues }
+        Self { endpoints, served: served.gateway.clone(), used, changed_routes, changed_queues, services }
     }
 
     /// Whether the proposed configuration changes this message queue. A canary trial judges only such queues: each node has its own
     /// messages, so another queue may well begin to fail on this node alone.
     pub(super) fn changes_queue(&self, name: &str) -> bool {
         self.changed_queues.contains(name)
+    }
+
+    /// Whether the trial judges the failures of this service that a fallback covers.
+    pub(super) fn concerns(&self, service: &ServiceName) -> bool {
+        self.services.contains(service)
     }
 
     /// Returns the ids of the routes that the configuration in the canary trial changes. Empty if there are none, or more than
@@ -73,6 +81,9 @@ impl TrialWatch {
         }
         let of_any: u64 = failures.iter().filter(|(service, _)| !self.used.contains(*service)).map(|(_, count)| count).sum();
         let of_route = |id: &str| {
+            if let Some(service) = id.strip_prefix(SERVICE_PREFIX) {
+                return failures.get(&ServiceName::new(service)).copied().unwrap_or_default();
+            }
             let route = self.served.routes.get(id).or_else(|| self.served.routes.get(without_version(id)));
             let names: BTreeSet<&ServiceName> = route.into_iter().flat_map(|route| route.services()).map(|it| &it.name).cold_collect();
             of_any + names.into_iter().filter_map(|name| failures.get(name)).sum::<u64>()

@@ -17,6 +17,9 @@ pub(super) const REQUESTS_MIN: u64 = 20;
 /// The prefix that turns a message queue's name into the id under which its deliveries are counted beside routes. No route id has a colon.
 pub(super) const QUEUE_PREFIX: &str = "queue:";
 
+/// The prefix of the id under which the requests to a service are counted that have a fallback behind it. Their routes count them, too.
+pub(super) const SERVICE_PREFIX: &str = "service:";
+
 /// The fewest errors that can count as a rise of the error rate in the canary trial of a configuration change.
 const ERRORS_MIN: u64 = 5;
 
@@ -110,7 +113,7 @@ impl Evidence {
     }
 
     pub(super) fn requests(&self) -> u64 {
-        self.tried.values().map(|answers| answers.total).sum()
+        self.tried.iter().filter(|(id, _)| !id.starts_with(SERVICE_PREFIX)).map(|(_, answers)| answers.total).sum()
     }
 
     pub(super) fn refusals(&self) -> u64 {
@@ -127,7 +130,7 @@ impl Share {
         let add = |sum: Self, answers: &RouteAnswers| Self(sum.0 + (class.count)(answers), sum.1 + answers.total);
         match route {
             Some(route) => counts.get(route).into_iter().fold(Self(0, 0), add),
-            None => counts.iter().filter(|(id, _)| !id.starts_with(QUEUE_PREFIX)).map(|(_, answers)| answers).fold(Self(0, 0), add),
+            None => counts.iter().filter(|(id, _)| !id.contains(':')).map(|(_, answers)| answers).fold(Self(0, 0), add),
         }
     }
 
@@ -158,6 +161,7 @@ pub(super) fn rise(
     let routes = evidence.tried.keys().filter(|route| !route.is_empty()).map(|route| Some(route.as_str()));
     routes.chain([None]).find_map(|route| {
         let queue = route.and_then(|id| id.strip_prefix(QUEUE_PREFIX));
+        let service = route.and_then(|id| id.strip_prefix(SERVICE_PREFIX));
         // A message that is refused becomes a dead letter.
         CLASSES.iter().filter(|class| !(accepts_refusals && class.is_refusal && queue.is_none())).find_map(|class| {
             let tried = Some(Share::of(&evidence.tried, route, class)).filter(|tried| tried.0 >= ERRORS_MIN)?;
@@ -165,7 +169,7 @@ pub(super) fn rise(
             let usual = |route| [&evidence.others, &evidence.earlier].map(|counts| Share::of(counts, route, class));
             let mut usual = match usual(route) {
                 // Also in a new queue, a message that is refused becomes a dead letter.
-                known if queue.is_some() => known.to_vec(),
+                known if queue.is_some() || service.is_some() => known.to_vec(),
                 [Share(_, 0), Share(_, 0)] if !class.counts_on_new_routes && !forecasts().any(|it| it.is_doubted) => return None,
                 [Share(_, 0), Share(_, 0)] => usual(None).to_vec(),
                 known => known.to_vec(),
@@ -182,6 +186,7 @@ pub(super) fn rise(
             usual[..compared].iter().all(|usual| tried.exceeds(*usual, foretold)).then(|| {
                 let of = match (queue, route) {
                     (Some(queue), _) => format!(" to deliveries of queue `{queue}`"),
+                    _ if service.is_some() => format!(" of service `{}` before its fallback", service.unwrap_or_default()),
                     (None, Some(route)) => format!(" of route `{route}`"),
                     (None, None) => String::new(),
                 };

@@ -2,10 +2,10 @@
 
 use super::with_settings;
 use crate::{
-    BalancePolicy, BodyOperation, BodyOperations, ForwardAction, JsonPath, JsonStep, Route, RouteAction, RouteId,
+    BalancePolicy, BodyOperation, BodyOperations, JsonPath, JsonStep, RequestRewrite, Route, RouteAction, RouteId,
     check::{
         ConfigDefinitions,
-        route::{self, fallbacks},
+        route::{self, passed_secrets},
     },
     file::{ConfigReader, RouteTable, bodies::OperationTable},
     problem::codes,
@@ -56,21 +56,26 @@ fn moves_into(route: &Route, fields: &[&str]) -> bool {
         _ => false,
     };
     let requests = route.fallbacks().iter().map(|fallback| &fallback.request).chain([&*route.request]);
-    requests.flat_map(fallbacks::json_edits).any(|edits| edits.unwrap.is_some() || edits.rename.iter().any(|(_, to)| is_deciding(to)))
+    requests.flat_map(RequestRewrite::json_edits).any(|edits| edits.unwrap.is_some() || edits.rename.iter().any(|(_, to)| is_deciding(to)))
 }
 
-/// Reports an operation that forwards to another service than its route does, if that service would receive a secret that the route adds to
-/// requests for the route's service.
-fn check_secrets(base: &Route, settings: &OperationTable, service: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) {
+/// Returns the route's request changes for an operation with another service. Reports a secret among them that this service would get.
+fn request_for_other_service(
+    base: &Route,
+    settings: &OperationTable,
+    service: &Spanned<Arc<str>>,
+    r: &mut ConfigReader<'_>,
+) -> RequestRewrite {
     // `with_settings` reports the mistakes of these edits.
     let reported = r.problems.count();
-    let own = settings.request.as_ref().and_then(|request| route::request(request, Some(&base.matcher.path), r));
+    let own = settings.request.as_ref().and_then(|request| route::request(request, Some(&base.matcher.path), r)).unwrap_or_default();
     r.problems.truncate(reported);
-    if let Some(secret) = fallbacks::passed_secret(&base.request, &own.unwrap_or_default()) {
+    if let Some(secret) = passed_secrets::passed_secret(&base.request, &own) {
         let message = format!("service `{}` would get the `{secret}` that `{}` sets for its own service", service.value, base.id);
         let problem = r.problems.error(codes::CONTRADICTION, service.at, message);
         problem.help("move it into `credentials` of that service, or set or remove it in `request` of the operation");
     }
+    base.request.kept_by(&own)
 }
 
 fn field(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Arc<str> {
@@ -139,23 +144,26 @@ fn operation(
         r.problems.error(codes::CONTRADICTION, at, message).help("write it into the route");
     }
     let mut rules = base.rules.as_deref().cloned().unwrap_or_default();
-    rules.body_operation = Some(Box::new(BodyOperation { name: Arc::clone(&name.value), route: base.id.clone() }));
+    let (access, networks) = (Arc::clone(&base.access), Arc::clone(&base.networks));
+    rules.body_operation = Some(Box::new(BodyOperation { name: Arc::clone(&name.value), route: base.id.clone(), access, networks }));
     let mut route = Route { id: RouteId::new(format!("{}:{}", base.id, name.value)), ..base.clone() };
+    let overrides = route::Overrides::of(table, Some(settings));
     if let Some(own) = &settings.service {
         if table.mcp.value {
             let problem = r.problems.error(codes::CONTRADICTION, own.at, "a tool has the service of its route, which knows the session");
             problem.help("give each MCP server a route of its own");
         }
         let service = known.services.resolve(own, codes::UNKNOWN_SERVICE, r)??;
-        route.deadlines = table.deadlines.as_ref().and_then(|written| route::deadlines(written, &[&service], r)).map(Box::new);
-        route.retry = table.retry.as_ref().and_then(|written| route::retry(written, &[&service], r)).map(Box::new);
-        if !matches!(&base.action, RouteAction::Forward(to) if to.split.iter().any(|(known, _)| known.name == service.name)) {
-            check_secrets(base, settings, own, r);
+        route = route.with_service(&service, overrides.at(&service, r));
+        if base.sides().all(|known| known.name != service.name) {
+            route.request = Arc::new(request_for_other_service(base, settings, own, r));
         }
         // The route's fallbacks stand in for the route's service.
         rules.fallbacks.clear();
-        route.action = RouteAction::Forward(ForwardAction { split: vec![(service, 1)], sticky: None });
     }
     route.rules = rules.unless_empty();
-    with_settings(route, settings, table, known, r)
+    let mut route = with_settings(route, settings, table, known, r)?;
+    let document = if overrides.has_openapi { None } else { super::service_document(&route) };
+    Arc::make_mut(route.rules.as_mut()?).service_document = document;
+    Some(route)
 }

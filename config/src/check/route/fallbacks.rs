@@ -1,7 +1,8 @@
 //! Checks `fallback` of a route or an operation.
 
+use super::passed_secrets::passed_secret;
 use crate::{
-    BodyStep, Fallback, HeaderEditValue, JsonEdits, JsonSetValue, PathPattern, RequestRewrite, Route, RouteAction,
+    Fallback, PathPattern, Route, RouteAction,
     check::{ConfigDefinitions, bodies},
     file::{ConfigReader, fallback::FallbackChoice, value::OneOrMany},
     problem::codes,
@@ -9,9 +10,6 @@ use crate::{
 };
 
 const FALLBACKS_MAX: usize = 4;
-
-/// The headers in which upstream APIs expect their keys.
-const CREDENTIALS: [&str; 4] = ["authorization", "api-key", "x-api-key", "x-goog-api-key"];
 
 pub(in crate::check) fn read(
     written: &Spanned<OneOrMany<FallbackChoice>>,
@@ -28,7 +26,8 @@ pub(in crate::check) fn read(
         let service = table.service.as_ref().and_then(|name| known.services.resolve(name, codes::UNKNOWN_SERVICE, r)?);
         let request = table.request.as_ref().map_or(Some(Default::default()), |request| super::request(request, path, r));
         if let Some((service, request)) = service.zip(request) {
-            fallbacks.push(Fallback { service, request, after_timeout: table.after_timeout.value });
+            let statuses = table.statuses.as_ref().map(|all| all.iter().map(|status| status.get()).collect());
+            fallbacks.push(Fallback { service, request, after_timeout: table.after_timeout.value, statuses, terms: Default::default() });
         }
     }
     fallbacks
@@ -79,37 +78,4 @@ fn obstacle(route: &Route) -> Option<(String, &'static str)> {
         let message = format!("service `{}` would get the `{secret}` that `{id}` sets for the service before it", fallback.service.name);
         Some((message, "move it into `credentials` of that service, or set or remove it in `request` of the fallback"))
     })
-}
-
-/// Returns the name of a header, query parameter or JSON field that the rewrite `earlier` sets to a secret, and that the later rewrite
-/// `own` neither replaces nor removes.
-pub(in crate::check) fn passed_secret(earlier: &RequestRewrite, own: &RequestRewrite) -> Option<String> {
-    let is_secret = |(name, value): &&(http::HeaderName, HeaderEditValue)| match value {
-        HeaderEditValue::Fixed(value) => value.is_sensitive() || CREDENTIALS.contains(&name.as_str()),
-        // Such a value is made of the caller's own request.
-        HeaderEditValue::Template { .. } => false,
-    };
-    let mut headers = earlier.headers.set.iter().chain(&earlier.headers.add).filter(is_secret).map(|(name, _)| name.as_str());
-    let header = headers.find(|name| !own.headers.removes_original(name));
-    let parameter = || earlier.query_masked.iter().map(|name| &**name).find(|name| !own.removes_parameter(name.as_bytes()));
-    let field = || {
-        let set = json_edits(earlier).flat_map(|edits| &edits.set);
-        let mut secrets = set.filter(|(_, value)| has_secret(value));
-        let is_replaced = |path| json_edits(own).any(|edits| edits.remove.contains(path) || edits.set.iter().any(|(own, _)| own == path));
-        secrets.find(|(path, _)| !is_replaced(path)).map(|(path, _)| path.to_string())
-    };
-    header.or_else(parameter).map(String::from).or_else(field)
-}
-
-pub(in crate::check) fn json_edits(request: &RequestRewrite) -> impl Iterator<Item = &JsonEdits> {
-    request.body.iter().filter_map(|step| if let BodyStep::Json(edits) = step { Some(&**edits) } else { None })
-}
-
-fn has_secret(value: &JsonSetValue) -> bool {
-    match value {
-        JsonSetValue::External(_) => true,
-        JsonSetValue::List(items) => items.iter().any(has_secret),
-        JsonSetValue::Object(members) => members.iter().any(|(_, value)| has_secret(value)),
-        JsonSetValue::Fixed(_) | JsonSetValue::Template(_) => false,
-    }
 }

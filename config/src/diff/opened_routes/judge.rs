@@ -22,7 +22,11 @@ impl Judge<'_> {
     /// Whether a route has any access restriction that it could lose in the way being checked for: by being opened to all, or by being
     /// weakened.
     pub(super) fn can_lose(self, was: &Route) -> bool {
-        if self.loss == Loss::Opened { was.protection().is_protected() } else { was.protection().has_guards() }
+        if self.loss == Loss::Opened {
+            was.protection().is_protected()
+        } else {
+            was.protection().has_guards() || was.body_operations().is_some()
+        }
     }
 
     pub(super) fn can_gain(self, is: &Route) -> bool {
@@ -32,6 +36,11 @@ impl Judge<'_> {
     pub(super) fn is_loss(self, was: &Route, is: &Route) -> bool {
         let opens = is.protection().opens(was.protection(), was.id == is.id);
         if self.loss == Loss::Opened { opens } else { !opens && !self.lacking(was, is).is_empty() }
+    }
+
+    /// Whether the loss holds for all operations of the route, so that they need not be named.
+    pub(super) fn is_loss_of_all(self, was: &Route, is: &Route) -> bool {
+        self.is_loss(was, is) && self.lacking(was, is) != [Guard::Operations]
     }
 
     /// Returns the access checks of the old route `was` that the new route `is` lacks. A catch-all error for paths without a route does not

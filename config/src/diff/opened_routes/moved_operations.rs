@@ -4,10 +4,7 @@
 //! Such a route is compared in pieces, one for each operation. When compared with another route, each piece has the precedence of its
 //! route.
 
-use super::{
-    judge::Judge,
-    moved_requests::{Move, share_endpoints},
-};
+use super::{judge::Judge, moved_requests::Move};
 use crate::{
     GatewayConfig, LimitMode, Route, RouteMatcher,
     gateway::common_requests::{CommonRequests, is_same},
@@ -47,7 +44,7 @@ pub(super) fn moved_operations(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
         let host = &route.matcher.host;
         for other in if is_old { &after } else { &before }.competing(host, &route.matcher.path, &mut steps) {
             let (was, is) = if is_old { (route, other) } else { (other, route) };
-            let is_exposed = is_old || *host == was.matcher.host || share_endpoints(was, is);
+            let is_exposed = is_old || *host == was.matcher.host || was.shares_endpoints_with(is);
             if !(is_exposed && is.has_content() && (is_mixed(was) || is_mixed(is))) {
                 continue;
             }

@@ -6,13 +6,13 @@
 
 use super::judge::{Judge, Loss};
 use crate::{
-    Destination, FileFolder, GatewayConfig, Route, ServiceConfig,
+    GatewayConfig, Route,
     gateway::common_requests::{CommonRequests, is_same},
     lower_case,
     path_pattern::literal,
     trespass::{COMPARISONS_MAX, route_index::RouteIndex},
 };
-use std::{borrow::Cow, cell::OnceCell, collections::HashSet, sync::Arc};
+use std::{borrow::Cow, cell::OnceCell, collections::HashSet};
 
 /// A pair of a protected route in the old configuration and the less protected route in the new one that takes over some of its requests.
 pub(super) type Move<'g> = (&'g Route, &'g Route);
@@ -53,13 +53,13 @@ pub(super) fn moved_requests(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
         for other in others {
             let (was, is) = if is_narrowed { (route, other) } else { (other, route) };
             // A new site with endpoints of its own exposes nothing of the protected routes whose paths it also has.
-            let is_same_site = is_narrowed || *host == was.matcher.host || share_endpoints(was, is);
+            let is_same_site = is_narrowed || *host == was.matcher.host || was.shares_endpoints_with(is);
             let earlier = if is_narrowed { None } else { with_other_content(is) };
             let is_exposed = match earlier.filter(|earlier| earlier.has_content()) {
                 // Services are often replaced route by route, so this needs no flag.
                 Some(earlier) => {
-                    share_endpoints(was, is)
-                        && !share_endpoints(was, earlier)
+                    was.shares_endpoints_with(is)
+                        && !was.shares_endpoints_with(earlier)
                         && !is.protection().is_at_least_as_strict_as(was.protection())
                 }
                 None => judge.can_gain(is) && judge.is_loss(was, is) && is_same_site,
@@ -95,24 +95,6 @@ fn near<'g>(gateway: &'g GatewayConfig, changed: &[&Route]) -> Vec<&'g Route> {
 }
 
 fn has_other_targets(earlier: &Route, is: &Route) -> bool {
-    let targets = |route| services(route).map(|service| (&service.name, &service.endpoints));
+    let targets = |route| Route::destinations(route).into_iter().map(|to| (to.name(), to.answering().map(|service| &service.endpoints)));
     !targets(earlier).eq(targets(is)) || earlier.mirrors() != is.mirrors() || earlier.files != is.files
-}
-
-pub(super) fn share_endpoints(a: &Route, b: &Route) -> bool {
-    let overlap = |a: &ServiceConfig, b: &ServiceConfig| {
-        a.name == b.name
-            || a.endpoints.iter().any(|one| b.endpoints.iter().any(|other| (&one.host, one.port) == (&other.host, other.port)))
-            || a.pods.iter().any(|one| b.pods.iter().any(|other| one.service == other.service))
-            || a.discovery.srv.is_some() && a.discovery.srv == b.discovery.srv
-    };
-    let is_nested = |(a, b): (&Arc<FileFolder>, &Arc<FileFolder>)| a.folder.starts_with(&b.folder) || b.folder.starts_with(&a.folder);
-    let is_mirrored = services(a).any(|service| b.mirrors().iter().any(|mirror| mirror.service == service.name));
-    is_mirrored
-        || a.files.as_ref().zip(b.files.as_ref()).is_some_and(is_nested)
-        || services(a).any(|one| services(b).any(|other| overlap(one, other)))
-}
-
-fn services(route: &Route) -> impl Iterator<Item = &Arc<ServiceConfig>> {
-    route.destinations().into_iter().filter_map(Destination::answering)
 }

@@ -1,6 +1,9 @@
 //! A route's alternatives for handling a request: operations that the request body selects, and failover services.
 
-use crate::{ForwardAction, RequestRewrite, Route, RouteAction, RouteId, RouteRules, ServiceConfig};
+use crate::{
+    AccessRules, Deadlines, ForwardAction, NetworkRules, RequestRewrite, RetryPolicy, Route, RouteAction, RouteDocument, RouteId,
+    RouteRules, ServiceConfig,
+};
 use std::sync::Arc;
 
 /// The name of the catch-all entry in a route's `operations`, which gets the requests that match no other operation.
@@ -13,12 +16,31 @@ pub struct Fallback {
     /// Changes to the request when it goes to this failover service, applied after those of the route.
     pub request: RequestRewrite,
     pub after_timeout: bool,
+    /// The statuses of the service before it that lead to this fallback. `None` stands for 429 and 5xx.
+    pub statuses: Option<Vec<u16>>,
+    pub(crate) terms: ServiceTerms,
+}
+
+/// The settings of a route that depend on its service, for a service that takes that one's place.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(crate) struct ServiceTerms {
+    pub(crate) deadlines: Option<Box<Deadlines>>,
+    pub(crate) retry: Option<Box<RetryPolicy>>,
+    pub(crate) document: Option<Arc<RouteDocument>>,
+}
+
+impl Fallback {
+    /// Whether a response with this status from the service before it leads to this fallback.
+    pub fn follows(&self, status: u16) -> bool {
+        self.statuses.as_ref().map_or(matches!(status, 429 | 500..600), |statuses| statuses.contains(&status))
+    }
 }
 
 impl PartialEq for Fallback {
     /// Compares fallbacks with their services by name. As in a route, a change within the service does not count.
     fn eq(&self, other: &Self) -> bool {
         (&self.service.name, &self.request, self.after_timeout) == (&other.service.name, &other.request, other.after_timeout)
+            && (&self.statuses, &self.terms) == (&other.statuses, &other.terms)
     }
 }
 
@@ -44,11 +66,19 @@ pub struct BodyOperation {
     pub name: Arc<str>,
     /// The id of the route that the operation belongs to.
     pub route: RouteId,
+    /// The rules of that route, which a caller has passed before the body is read.
+    pub(crate) access: Arc<AccessRules>,
+    pub(crate) networks: Arc<NetworkRules>,
 }
 
 impl BodyOperations {
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.routes.iter().filter_map(|route| Some(&*route.body_operation()?.name))
+    }
+
+    /// Whether a value that is not listed is refused.
+    pub fn is_closed(&self) -> bool {
+        !self.routes.is_empty() && self.position(None).is_none()
     }
 
     /// Returns the position in `routes` of the operation that `value`, taken from the request body, selects. A missing or unknown value
@@ -83,18 +113,29 @@ impl Route {
         of_document.or_else(|| Some(&self.body_operations()?.routes)).unwrap_or_default()
     }
 
-    /// Returns a copy of the route that sends requests to the failover service `fallback`. Its `query.keep` also applies to the
-    /// parameters that the route sets.
+    /// Returns the OpenAPI document of a fallback's or an operation's own service. It validates requests, and chooses no settings.
+    pub fn service_document(&self) -> Option<&Arc<RouteDocument>> {
+        self.rules.as_ref()?.service_document.as_ref()
+    }
+
+    /// Returns a copy of the route that sends requests to the failover service `fallback`.
     pub fn for_fallback(&self, fallback: &Fallback) -> Self {
-        let own = &fallback.request;
-        let mut before = RequestRewrite::clone(&self.request);
-        before.query_set.retain(|(name, _)| !own.removes_parameter(name.as_bytes()));
-        before.query_templates.retain(|(name, _)| !own.removes_parameter(name.as_bytes()));
+        let mut route = self.with_service(&fallback.service, fallback.terms.clone());
+        route.request = Arc::new(self.request.kept_by(&fallback.request).then(fallback.request.clone()));
+        let rules = route.rules.as_deref().cloned().unwrap_or_default();
+        route.rules = RouteRules { fallbacks: Vec::new(), mirrors: Vec::new(), ..rules }.unless_empty();
+        route
+    }
+
+    /// Returns a copy of the route with another service, and without versions and operations. Versions, fallbacks and operations with a
+    /// service are all made from it, so none has a setting of the route's own service.
+    pub(crate) fn with_service(&self, service: &Arc<ServiceConfig>, ServiceTerms { deadlines, retry, document }: ServiceTerms) -> Self {
         let rules = self.rules.as_deref().cloned().unwrap_or_default();
         Self {
-            action: RouteAction::Forward(ForwardAction { split: vec![(Arc::clone(&fallback.service), 1)], sticky: None }),
-            request: Arc::new(before.then(own.clone())),
-            rules: RouteRules { fallbacks: Vec::new(), body_operations: None, ..rules }.unless_empty(),
+            action: RouteAction::Forward(ForwardAction { split: vec![(Arc::clone(service), 1)], sticky: None }),
+            rules: RouteRules { body_operations: None, service_document: document, ..rules }.unless_empty(),
+            deadlines,
+            retry,
             versions: None,
             operations: None,
             ..self.clone()

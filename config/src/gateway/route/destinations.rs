@@ -1,51 +1,100 @@
 //! The list of the services that a route sends requests to. Code that asks where requests may go reads this list, and no fields.
 //!
-//! A processor's service is listed by the processor's own route, and a queue's by the route that fills it.
+//! Only this module makes a [`Destination`], and a node sends only to what it has built from one. A processor's service is listed by the
+//! processor's own route, and a queue's by the route that fills it and by the route of its deliveries.
 
-use crate::{Route, RouteAction, ServiceConfig, ServiceName};
+use crate::{FileFolder, Route, RouteAction, ServiceConfig, ServiceName};
 use std::sync::Arc;
 
-/// A service, and the way by which a route reaches it.
-#[derive(Clone, Copy)]
-pub enum Destination<'a> {
+/// How a route reaches a service.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Way {
     /// The route's service or one side of its split, with its weight.
-    Share(&'a Arc<ServiceConfig>, u32),
-    Fallback(&'a Arc<ServiceConfig>),
-    Mirror(&'a ServiceName),
-    ErrorPage(&'a ServiceName),
+    Share(u32),
+    Fallback,
+    Mirror,
+    ErrorPage,
+}
+
+#[derive(Clone, Copy)]
+pub struct Destination<'a> {
+    way: Way,
+    name: &'a ServiceName,
+    /// `None` for a service without which the route is still served.
+    service: Option<&'a Arc<ServiceConfig>>,
 }
 
 impl<'a> Destination<'a> {
+    pub fn way(self) -> Way {
+        self.way
+    }
+
     pub fn name(self) -> &'a ServiceName {
-        match self {
-            Self::Share(service, _) | Self::Fallback(service) => &service.name,
-            Self::Mirror(name) | Self::ErrorPage(name) => name,
-        }
+        self.name
     }
 
     /// Returns the service if it gets the caller's request, and its response goes back to the caller.
     pub fn answering(self) -> Option<&'a Arc<ServiceConfig>> {
-        match self {
-            Self::Share(service, _) | Self::Fallback(service) => Some(service),
-            Self::Mirror(_) | Self::ErrorPage(_) => None,
+        match self.way {
+            Way::Share(_) | Way::Fallback => self.service,
+            Way::Mirror | Way::ErrorPage => None,
+        }
+    }
+
+    /// Returns the weight of a service that a request goes to first.
+    pub fn weight(self) -> Option<u32> {
+        match self.way {
+            Way::Share(weight) => Some(weight),
+            Way::Fallback | Way::Mirror | Way::ErrorPage => None,
+        }
+    }
+
+    /// Whether the service gets the caller's path, headers and body.
+    pub fn gets_request(self) -> bool {
+        match self.way {
+            Way::Share(_) | Way::Fallback | Way::Mirror => true,
+            Way::ErrorPage => false,
         }
     }
 }
 
 impl Route {
+    /// Returns the destinations of the route, without those of its versions and operations.
+    pub fn own_destinations(&self) -> impl Iterator<Item = Destination<'_>> {
+        fn of_service(way: Way, service: &Arc<ServiceConfig>) -> Destination<'_> {
+            Destination { way, name: &service.name, service: Some(service) }
+        }
+        let split = match &self.action {
+            RouteAction::Forward(forward) => &forward.split[..],
+            RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files => &[],
+        };
+        let shares = split.iter().map(|(service, weight)| of_service(Way::Share(*weight), service));
+        let fallbacks = self.fallbacks().iter().map(|fallback| of_service(Way::Fallback, &fallback.service));
+        let mirrors = self.mirrors().iter().map(|mirror| (Way::Mirror, &mirror.service));
+        let error_page = self.object_rules().and_then(|rules| Some((Way::ErrorPage, &rules.error_service.as_ref()?.service)));
+        shares.chain(fallbacks).chain(mirrors.chain(error_page).map(|(way, name)| Destination { way, name, service: None }))
+    }
+
     /// Returns the destinations of the route, of its versions and of their operations, each once.
     pub fn destinations(&self) -> Vec<Destination<'_>> {
-        let mut all = Vec::new();
-        self.add_destinations(&mut all);
+        let mut all: Vec<Destination<'_>> = Vec::new();
+        for destination in self.own_destinations().chain(self.inner_routes().flat_map(|inner| inner.own_destinations())) {
+            if all.iter().all(|known| (known.way, known.name) != (destination.way, destination.name)) {
+                all.push(destination);
+            }
+        }
         all
+    }
+
+    /// Returns the route's service, or the sides of its split.
+    pub fn sides(&self) -> impl Iterator<Item = &Arc<ServiceConfig>> {
+        self.own_destinations().filter(|it| it.weight().is_some()).filter_map(Destination::answering)
     }
 
     /// Returns the services that answer the route's requests.
     pub fn services(&self) -> Vec<&Arc<ServiceConfig>> {
         let mut services: Vec<&Arc<ServiceConfig>> = Vec::new();
-        for service in
-            self.destinations().into_iter().filter(|it| !matches!(it, Destination::Share(_, 0))).filter_map(Destination::answering)
-        {
+        for service in self.destinations().into_iter().filter(|it| it.weight() != Some(0)).filter_map(Destination::answering) {
             if services.iter().all(|known| known.name != service.name) {
                 services.push(service);
             }
@@ -53,23 +102,27 @@ impl Route {
         services
     }
 
-    fn add_destinations<'a>(&'a self, all: &mut Vec<Destination<'a>>) {
-        let split = match &self.action {
-            RouteAction::Forward(forward) => &forward.split[..],
-            RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files => &[],
+    /// Whether the requests of `other` may reach an endpoint that answers those of this route, or the same files.
+    pub fn shares_endpoints_with(&self, other: &Self) -> bool {
+        let overlap = |a: &ServiceConfig, b: &ServiceConfig| {
+            a.endpoints.iter().any(|one| b.endpoints.iter().any(|other| (&one.host, one.port) == (&other.host, other.port)))
+                || a.pods.iter().any(|one| b.pods.iter().any(|other| one.service == other.service))
+                || a.discovery.srv.is_some() && a.discovery.srv == b.discovery.srv
         };
-        let shares = split.iter().map(|(service, weight)| Destination::Share(service, *weight));
-        let fallbacks = self.fallbacks().iter().map(|fallback| Destination::Fallback(&fallback.service));
-        let mirrors = self.mirrors().iter().map(|mirror| Destination::Mirror(&mirror.service));
-        let error_page = self.object_rules().and_then(|rules| Some(Destination::ErrorPage(&rules.error_service.as_ref()?.service)));
-        let key = |it: &Destination<'a>| (std::mem::discriminant(it), it.name(), matches!(it, Destination::Share(_, 0)));
-        for destination in shares.chain(fallbacks).chain(mirrors).chain(error_page) {
-            if all.iter().all(|known| key(known) != key(&destination)) {
-                all.push(destination);
-            }
-        }
-        for inner in self.versions.iter().flat_map(|versions| &versions.routes).chain(self.operation_routes()) {
-            inner.add_destinations(all);
-        }
+        let others = other.destinations();
+        let is_reached = |own: &Arc<ServiceConfig>| {
+            others.iter().any(|to| to.gets_request() && (*to.name == own.name || to.service.is_some_and(|other| overlap(own, other))))
+        };
+        let is_nested = |(a, b): (&Arc<FileFolder>, &Arc<FileFolder>)| a.folder.starts_with(&b.folder) || b.folder.starts_with(&a.folder);
+        self.files.as_ref().zip(other.files.as_ref()).is_some_and(is_nested)
+            || self.destinations().into_iter().filter_map(Destination::answering).any(is_reached)
+    }
+
+    /// Returns the definitions of the services among [`Self::own_destinations`], so that newer ones can take their place.
+    pub(crate) fn own_services_mut(&mut self) -> impl Iterator<Item = &mut Arc<ServiceConfig>> {
+        let split = if let RouteAction::Forward(forward) = &mut self.action { &mut forward.split[..] } else { &mut [] };
+        let fallbacks =
+            self.rules.iter_mut().filter(|rules| !rules.fallbacks.is_empty()).flat_map(|rules| &mut Arc::make_mut(rules).fallbacks);
+        split.iter_mut().map(|(service, _)| service).chain(fallbacks.map(|fallback| &mut fallback.service))
     }
 }

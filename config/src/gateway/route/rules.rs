@@ -1,6 +1,6 @@
 //! Settings that few routes use, such as conditions, additional services that see the route's requests, and turning off the access log.
 
-use crate::{BodyOperation, BodyOperations, Expression, Fallback, HeaderEdits, Mirror, ValueTemplate};
+use crate::{BodyOperation, BodyOperations, Expression, Fallback, HeaderEdits, Mirror, RouteDocument, ValueTemplate};
 use std::sync::Arc;
 
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -17,6 +17,7 @@ pub struct RouteRules {
     /// The operations that a request's body selects. If set, requests follow the route of their operation instead of this one.
     pub body_operations: Option<Box<BodyOperations>>,
     pub body_operation: Option<Box<BodyOperation>>,
+    pub service_document: Option<Arc<RouteDocument>>,
     pub is_mcp: bool,
     /// Whether the route has `access_log = false`.
     pub is_unlogged: bool,

@@ -4,7 +4,10 @@
 //! `request/operation.rs` calls this module, and selects the operation by that name.
 
 use serde::de::{Deserializer, IgnoredAny, MapAccess, Visitor};
-use std::{collections::HashSet, fmt};
+use std::{
+    collections::{HashMap, HashSet},
+    fmt,
+};
 
 /// The most member names of one JSON object that are checked for duplicates. A body with more in one object is refused as ambiguous.
 const NAMES_MAX: usize = 10_000;
@@ -20,6 +23,7 @@ pub enum UnclearBody {
     TooManyNames,
     NoTool,
     HeaderDiffers,
+    UrlDiffers,
 }
 
 impl UnclearBody {
@@ -28,11 +32,14 @@ impl UnclearBody {
             Self::NotJson => "the body is not one JSON object",
             Self::Batch => "the body is a list; send each call in a request of its own",
             Self::NameTwice => "the body has a name twice, or in two cases",
-            Self::OtherCase => "the field that names the operation, or its value, differs from the right one only in case or by spaces",
+            Self::OtherCase => {
+                "the field that names the operation, or its value, differs from the right one only in case, by spaces or by underscores"
+            }
             Self::NoText => "the field that names the operation is not a string",
             Self::TooManyNames => "an object of the body has more than 10,000 names",
             Self::NoTool => "`tools/call` needs the name of its tool in `params`",
             Self::HeaderDiffers => "`Mcp-Method` or `Mcp-Name` does not match the body",
+            Self::UrlDiffers => "the query or the path names another operation than the body",
         }
     }
 }
@@ -68,6 +75,18 @@ pub(crate) fn mcp_message(body: &[u8]) -> Result<McpMessage, UnclearBody> {
 pub(crate) fn has_lookalike<'k>(text: &str, mut known: impl Iterator<Item = &'k str>) -> bool {
     let own = folded(text);
     known.any(|known| known != text && folded(known) == own)
+}
+
+/// Whether an endpoint may take two names for the same field, as protobuf does with `model_name` and `modelName`.
+pub(crate) fn is_same_name(one: &str, other: &str) -> bool {
+    // A name such as `_method` is a field of its own.
+    let plain = |name: &str| (name.starts_with('_'), folded(name).replace('_', ""));
+    plain(one) == plain(other)
+}
+
+/// Whether `is_wanted` holds for a name at the top of a JSON body.
+pub(crate) fn has_member(body: &[u8], is_wanted: impl Fn(&str) -> bool) -> bool {
+    serde_json::from_slice::<HashMap<String, IgnoredAny>>(body).is_ok_and(|members| members.keys().any(|name| is_wanted(name)))
 }
 
 /// Trims a string and folds its case, to find names that an endpoint could take for the same. As in Go's JSON decoder, the long s counts as
@@ -115,7 +134,7 @@ impl<'de> Visitor<'de> for Wanted<'_> {
                 fault = fault.or(Some(UnclearBody::TooManyNames));
             } else if !seen.insert(folded(&name)) {
                 fault = Some(UnclearBody::NameTwice);
-            } else if wanted.any(|wanted| folded(&name) == folded(wanted) && name != wanted) {
+            } else if wanted.any(|wanted| is_same_name(&name, wanted) && name != wanted) {
                 fault = fault.or(Some(UnclearBody::OtherCase));
             }
             match self.within {

@@ -1,7 +1,7 @@
 //! Removes tools from an MCP server's response to `tools/list`. The remaining JSON is preserved byte for byte, because the order of a
 //! schema's fields matters to a language model.
 
-use serde::de::IgnoredAny;
+use super::json_parts::{member, parts};
 
 /// Removes the tools that `is_shown` refuses from an MCP response, and makes its `cacheScope` private. `None` if it cannot be parsed.
 pub(crate) fn filtered(json: &str, is_shown: impl Fn(&str) -> bool) -> Option<String> {
@@ -27,28 +27,6 @@ pub(crate) fn filtered(json: &str, is_shown: impl Fn(&str) -> bool) -> Option<St
         message.replace_range(start..start + part.len(), &replacement);
     }
     Some(message)
-}
-
-/// Splits a list into the texts of its items, or an object into those of its names and values. `None` unless it begins with `opening`.
-fn parts(json: &str, opening: char) -> Option<Vec<&str>> {
-    let mut rest = json.trim_start().strip_prefix(opening)?;
-    let mut parts = Vec::new();
-    loop {
-        rest = rest.trim_start_matches([',', ':', ' ', '\t', '\r', '\n']);
-        if rest.starts_with([']', '}']) {
-            return Some(parts);
-        }
-        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
-        values.next()?.ok()?;
-        let (part, after) = rest.split_at(values.byte_offset());
-        parts.push(part);
-        rest = after;
-    }
-}
-
-/// Returns the JSON text of the member `name` of an object. `parts` has the texts of the object's names and values, alternating.
-fn member<'j>(parts: &[&'j str], name: &str) -> Option<&'j str> {
-    parts.chunks_exact(2).find(|pair| serde_json::from_str::<String>(pair[0]).is_ok_and(|own| own == name)).map(|pair| pair[1])
 }
 
 #[cfg(test)]

@@ -45,6 +45,15 @@ pub(crate) fn variant(mut writer: KeyWriter, key: CacheKey, names: &[HeaderName]
             }));
         }
     }
+    // An endpoint may read `X_Shop` as `X-Shop`, or the other way round.
+    let letters = |name: &HeaderName| {
+        name.as_str().bytes().map(|it| if it.is_ascii_alphanumeric() { it } else { b'-' }).collect::<SmallVec<[u8; 32]>>()
+    };
+    for (other, value) in request {
+        if names.iter().any(|name| name != other && name.as_str().len() == other.as_str().len() && letters(name) == letters(other)) {
+            writer.add(other).add(value);
+        }
+    }
     writer.finish()
 }
 

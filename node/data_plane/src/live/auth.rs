@@ -26,7 +26,6 @@ pub(crate) use password_file::{PasswordFile, PasswordRefusal};
 use crate::{
     live::snapshot::{LiveProvider, SharedState},
     protocol::tls::{ReadFile, TlsError, UpstreamTls},
-    world::address_guard::ConnectingPart,
 };
 use actors::credentials::webhook::WebhookVerifier;
 use config::{AuthMethod, AuthProvider, CertificatePolicy, EndpointProtocol, EndpointTls, TokenPolicy};
@@ -121,9 +120,8 @@ impl LiveAuthMethod {
                 {
                     return Ok(Self::External(service.clone()));
                 }
-                let name_servers = shared.upstreams.name_servers.for_part(ConnectingPart::Provider(provider.name.clone()));
                 let tls = |protocol| load_tls(policy.ca.clone(), protocol, shared, read, wall);
-                Self::External(Arc::new(ExternalAuth::prepare(&provider.name, policy, name_servers, tls)?))
+                Self::External(Arc::new(ExternalAuth::prepare(&provider.name, policy, (shared.upstreams, shared.now), tls)?))
             }
         })
     }

@@ -11,8 +11,8 @@ mod credential_places;
 mod files_read;
 mod live_bodies;
 mod live_cache;
+mod live_destination;
 mod live_envoy;
-mod live_fallback;
 mod live_files;
 mod live_logins;
 mod live_mirror;
@@ -28,9 +28,9 @@ mod unchanged_routes;
 
 pub(crate) use live_bodies::{BodyResult, LiveBodies};
 pub(crate) use live_cache::LiveCache;
+pub use live_destination::LiveDestination;
 pub use live_envoy::EnvoyLimit;
 pub(crate) use live_envoy::EnvoyLimits;
-pub(crate) use live_fallback::LiveFallback;
 pub(crate) use live_files::LiveFiles;
 pub(crate) use live_logins::{LiveLogins, UsedLogin};
 pub(crate) use live_mirror::{LiveMirror, LiveMirrors};
@@ -92,6 +92,8 @@ pub struct Snapshot {
     /// Whether any route of the configuration validates or transforms bodies.
     pub uses_bodies: bool,
     pub(crate) uses_mcp: bool,
+    /// Whether a route with operations matches a path that has a fixed end, and so leaves the other spelling of that end to other routes.
+    pub(crate) has_operations_at_fixed_path: bool,
     /// Whether any route of the configuration has a limit, such as a rate limit.
     uses_limits: bool,
 }
@@ -233,10 +235,12 @@ impl Snapshot {
         let routes_by_added_header = any(|it| it.routes_by_added_header, has_added_header);
         let uses_cache = any(|it| it.uses_cache, |live| live.route.cache.is_some() || !live.route.purge.is_empty());
         let uses_mcp = any(|it| it.uses_mcp, |live| live.is_mcp);
+        let has_operations_at_fixed_path =
+            any(|it| it.has_operations_at_fixed_path, |live| !live.operations.is_empty() && live.route.matcher.path.catch_all.is_none());
         let uses_limits = any(|it| it.uses_limits, |live| live.all_limits().next().is_some());
         let uses_files = any(|it| it.files.are_used(), |live| live.route.files.is_some());
         let is_any_transparent = any(|it| it.transparent.is_some(), |live| live.route.transparent);
-        let uses_bodies = any(|it| it.uses_bodies, |live| live.bodies.is_some() || live.fallbacks.is_some() || live.has_body_operations)
+        let uses_bodies = any(|it| it.uses_bodies, |live| live.bodies.is_some() || live.fallback.is_some() || live.has_body_operations)
             || gateway.processors.iter().any(|processor| processor.config.protocol == config::ProcessorProtocol::ExtProc);
         let files = Arc::new(LiveFiles::prepare(&gateway, uses_files, shared.previous.map(|it| &*it.files), || shared.world.disk()));
         let bans = BanSettings::new(&gateway);
@@ -261,6 +265,7 @@ impl Snapshot {
             cached_routes: if uses_cache { live_cache::digest_of_places(&gateway) } else { 0 },
             uses_bodies,
             uses_mcp,
+            has_operations_at_fixed_path,
             uses_limits,
             gateway,
             routes,

@@ -19,6 +19,15 @@ mod probe;
 mod proxy_header;
 mod suspects;
 
+use crate::{
+    protocol::{http2::WindowBudget, tls::UpstreamTls},
+    telemetry::events::EventLog,
+    world::{address_guard::ConnectingPart, resolve::NameServers},
+};
+use actors::service::{Breaker, EndpointState, endpoint_list::LocatedEndpoint};
+use arc_swap::ArcSwap;
+use cluster::lock;
+use config::{Endpoint, EndpointProtocol, EndpointTls, PoolPolicy, ProxyProtocolVersion, ServiceConfig, ServiceName};
 pub(crate) use connect::DialedConnection;
 pub use connect::{ConnectError, ConnectTarget, ConnectionPurpose};
 pub(crate) use h1::{ExchangeError, RESPONSE_FIELDS_MAX, RESPONSE_HEAD_MAX, RequestHead, ResponseHeadError, Tunnel, UpstreamH1};
@@ -29,18 +38,6 @@ pub use pool::Upstream;
 pub(crate) use private::{PrivateConnections, signs_in_connection};
 pub(crate) use probe::EndpointProber;
 pub(crate) use proxy_header::CallerAddresses;
-pub(crate) use suspects::Suspect;
-use suspects::{SuspectEndpoints, SuspectReporter};
-
-use crate::{
-    protocol::{http2::WindowBudget, tls::UpstreamTls},
-    telemetry::events::EventLog,
-    world::{address_guard::ConnectingPart, resolve::NameServers},
-};
-use actors::service::{Breaker, EndpointState, endpoint_list::LocatedEndpoint};
-use arc_swap::ArcSwap;
-use cluster::lock;
-use config::{Endpoint, EndpointProtocol, EndpointTls, ProxyProtocolVersion, ServiceConfig, ServiceName};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     net::SocketAddr,
@@ -50,6 +47,8 @@ use std::{
     },
     time::Instant,
 };
+pub(crate) use suspects::Suspect;
+use suspects::{SuspectEndpoints, SuspectReporter};
 
 /// Identifies an upstream. Endpoints with equal keys share one.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -136,9 +135,22 @@ impl Upstreams {
             ConnectTarget::new(located, service.protocol, self.name_servers.for_part(ConnectingPart::Service(service.name.clone())));
         target.proxy_protocol = service.proxy_protocol;
         let load = Arc::new(EndpointState::with_breaker(breaker.clone(), now));
-        let upstream = Arc::new(Upstream::new(target, tls, service, load, self));
+        let upstream = Arc::new(Upstream::new(target, tls, (&service.name, service.pool), load, self));
         known.insert(Box::new(key), Arc::downgrade(&upstream));
         upstream
+    }
+
+    /// Creates an upstream that is no endpoint of a service, and so has no actors, health or events. `name` is for the log.
+    pub(crate) fn without_service(
+        &self,
+        name: &str,
+        target: ConnectTarget,
+        tls: Option<UpstreamTls>,
+        policy: PoolPolicy,
+        now: Instant,
+    ) -> Arc<Upstream> {
+        let apart = Self { tick: self.tick.clone(), windows: self.windows.clone(), ..Self::default() };
+        Arc::new(Upstream::new(target, tls.map(Arc::new), (&ServiceName::new(name), policy), Arc::new(EndpointState::new(now)), &apart))
     }
 
     /// The state of every endpoint that a revision or a request still uses, with the name of its service.

@@ -1,23 +1,24 @@
-//! Resolves the action of a route for one request: which service gets it, under which path, or where it is redirected to.
+//! Resolves the action of a route for one request: under which path its service gets it, or where it is redirected to.
 
 use crate::{
-    live::snapshot::{LiveAction, LiveRoute, RouteService},
+    bodies::fault::BodyFault,
+    cache::key::KeyWriter,
+    live::snapshot::{LiveAction, LiveDestination, LiveRoute},
     protocol::request_target,
     request::{
         as_served::FieldNames,
-        endpoint_cookie, grpc_call,
+        choice, endpoint_cookie, grpc_call,
         head::{Arrival, CheckedRequest},
         hooks::AdmitHooks,
-        identify::Identification,
-        redirect,
+        mcp, operation_list, redirect,
         rejection::Rejection,
         template_context::TemplateContext,
         transform,
     },
 };
-use actors::credentials::identity::Identity;
-use config::{BalancePolicy, DirectResponse, RedirectAction, RouteRefusal, ValueTemplate};
-use http::{HeaderValue, request::Parts, uri::PathAndQuery};
+use actors::{credentials::identity::Identity, service::choice::Affinity};
+use config::{BalancePolicy, DirectResponse, RedirectAction, RouteRefusal, ValueTemplate, WHOLE_BODY_MAX};
+use http::{HeaderMap, HeaderValue, request::Parts, uri::PathAndQuery};
 
 /// The route's action for one request, with the redirect's `Location` or the service and path to forward to already chosen.
 pub enum ResolvedAction<'a> {
@@ -28,11 +29,22 @@ pub enum ResolvedAction<'a> {
 }
 
 pub struct ForwardTarget<'a> {
-    pub to: &'a RouteService,
-    /// The hash by which a hashing balancer chooses an endpoint.
-    pub affinity: Option<u64>,
+    pub to: &'a LiveDestination,
+    /// The endpoint of the request's session, or the hash by which a hashing balancer chooses one.
+    pub(super) affinity: Affinity,
     /// The path and query that the endpoint receives.
     pub path: PathAndQuery,
+}
+
+impl ForwardTarget<'_> {
+    /// Returns how the request is bound to an endpoint. A cookie that names one takes the place of the hash.
+    #[inline]
+    pub fn endpoint(&self, live: &LiveRoute, headers: &HeaderMap, secret: impl FnOnce() -> Option<KeyWriter>) -> Affinity {
+        let Affinity::Prefer(_) = self.affinity else { return self.affinity };
+        // ingress-nginx ejects no pod, so its sessions outlast errors.
+        let bind = if live.route.matcher.is_of_ingress { Affinity::Hold } else { Affinity::Prefer };
+        endpoint_cookie::marked_endpoint(&self.to.service, headers, secret).map_or(self.affinity, bind)
+    }
 }
 
 impl ResolvedAction<'_> {
@@ -46,30 +58,10 @@ impl ResolvedAction<'_> {
     }
 }
 
-/// Chooses the service that gets the request: the route's only one, or one of its weighted traffic split. `None` if the route does not
-/// forward.
-#[inline(always)]
-pub(super) fn choose_service<'a>(
-    live: &'a LiveRoute,
-    checked: &CheckedRequest<'_>,
-    caller: &Identification,
-    parts: &Parts,
-    hooks: &mut impl AdmitHooks,
-) -> Option<&'a RouteService> {
-    let LiveAction::Forward(to) = &live.action else { return None };
-    Some(match &to.split[..] {
-        [only] => only,
-        _ => endpoint_cookie::side(to, &parts.headers).unwrap_or_else(|| {
-            let keys = checked.key_inputs(&parts.headers, &live.route, caller.identity());
-            to.choose_service(keys.split_number(to.sticky.as_deref(), || hooks.random_u64()))
-        }),
-    })
-}
-
 #[inline(always)]
 pub(super) fn resolve<'a>(
     live: &'a LiveRoute,
-    chosen: Option<&'a RouteService>,
+    chosen: Option<&'a LiveDestination>,
     checked: &CheckedRequest<'_>,
     identity: Option<&Identity>,
     parts: &Parts,
@@ -88,7 +80,20 @@ pub(super) fn resolve<'a>(
         LiveAction::Files => ResolvedAction::Files,
         LiveAction::Forward(_) => {
             let to = chosen.expect("a route that forwards has a service");
-            ResolvedAction::Forward(forward_target(live, to, checked, identity, parts, (arrival.uri, arrival.declared_length), hooks)?)
+            let mut target = forward_target(live, to, checked, identity, parts, (arrival.uri, arrival.declared_length), hooks)?;
+            if live.has_choice {
+                if let Some(list) = operation_list::own_answer(live, parts) {
+                    return Ok(ResolvedAction::Respond(list));
+                }
+                if let Some(session) = mcp::session(live, &parts.headers, hooks)? {
+                    target.affinity = Affinity::Require(session.endpoint);
+                }
+                let is_kept_whole = (live.fallback.is_some() || live.is_fallback) && choice::may_fail_over(checked, parts);
+                if is_kept_whole && arrival.declared_length.is_some_and(|length| length > WHOLE_BODY_MAX) {
+                    return Err(BodyFault::TooLarge.into());
+                }
+            }
+            ResolvedAction::Forward(target)
         }
     })
 }
@@ -96,7 +101,7 @@ pub(super) fn resolve<'a>(
 #[inline(always)]
 pub(super) fn forward_target<'a>(
     live: &'a LiveRoute,
-    to: &'a RouteService,
+    to: &'a LiveDestination,
     checked: &CheckedRequest<'_>,
     identity: Option<&Identity>,
     parts: &Parts,
@@ -114,13 +119,9 @@ pub(super) fn forward_target<'a>(
             Some(by) => hash_of(&TemplateContext { route, checked, identity, request_id: hooks.request_id() }, by),
             None => keys.hash_part(key),
         },
-        BalancePolicy::Cookie { name, .. } => Some(endpoint_cookie::number(
-            &parts.headers,
-            name,
-            service,
-            matches!(&live.action, LiveAction::Forward(forward) if forward.split.len() > 1),
-            || hooks.random_u64(),
-        )),
+        BalancePolicy::Cookie { name, .. } => {
+            Some(endpoint_cookie::number(&parts.headers, name, service, live.sides().len() > 1, || hooks.random_u64()))
+        }
         BalancePolicy::PeakEwma | BalancePolicy::RoundRobin | BalancePolicy::LeastRequests => None,
     };
     transform::check_upgrade(checked, &parts.method, route)?;
@@ -142,7 +143,7 @@ pub(super) fn forward_target<'a>(
     {
         return Err(too_large);
     }
-    Ok(ForwardTarget { to, affinity, path })
+    Ok(ForwardTarget { to, affinity: Affinity::preferring(affinity), path })
 }
 
 #[cold]

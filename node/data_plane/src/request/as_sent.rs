@@ -37,7 +37,8 @@ impl SentRequest {
         let mut headers = parts.headers.clone();
         head_checks::strip_request(&mut headers, &checked.head);
         remove_credentials(&mut headers, live, accepted_by, keys);
-        Box::new(Self { headers: Some(headers), replaced: parts.extensions.remove().unwrap_or_default() })
+        let replaced = if live.fallback.is_some() { parts.extensions.get().cloned() } else { parts.extensions.remove() };
+        Box::new(Self { headers: Some(headers), replaced: replaced.unwrap_or_default() })
     }
 
     /// Copies the headers that the route or shoal writes from `changed`, the upstream headers, into the saved copy of the caller's request.

@@ -5,10 +5,7 @@
 
 use super::{head::CheckedRequest, transform};
 use crate::{
-    live::{
-        grpc_methods::GrpcMethods,
-        snapshot::{LiveAction, LiveRoute},
-    },
+    live::{grpc_methods::GrpcMethods, snapshot::LiveRoute},
     protocol::{
         content_coding::ContentCoding,
         request_target::{self, unescape},
@@ -102,12 +99,11 @@ pub(super) struct FieldNames(Vec<Option<GrpcCall>>);
 impl FieldNames {
     /// Looks up the gRPC methods that a request may call. Returns `None` unless a service of the route translates to gRPC.
     pub(super) fn of(live: &LiveRoute, checked: &CheckedRequest<'_>, method: &Method) -> Option<Self> {
-        let LiveAction::Forward(to) = &live.action else { return None };
         let call = |methods: &GrpcMethods| {
             let path = PathAndQuery::try_from(&*transform::rewritten_path(&live.route, &checked.path).ok()?).ok()?;
             methods.transcoder()?.find(live.route.request.method_for(method), &path).ok()
         };
-        let calls: Vec<_> = to.split.iter().filter_map(|to| to.service.methods.as_ref()).map(call).collect();
+        let calls: Vec<_> = live.sides().iter().filter_map(|to| to.service.methods.as_ref()).map(call).collect();
         (!calls.is_empty()).then_some(Self(calls))
     }
 

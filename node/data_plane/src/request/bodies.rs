@@ -31,7 +31,7 @@ use crate::{
         grpc_methods::GrpcMethods,
         snapshot::{BodyResult, LiveBodies, LiveRoute},
     },
-    outbound::request_body::{ReplayBuffer, UploadBody},
+    outbound::request_body::UploadBody,
     protocol::{incoming_body::IncomingBody, transcoding::Transcoder},
 };
 use bytes::Bytes;
@@ -113,7 +113,7 @@ async fn check_and_change(
     }
     let reading = if matches!(forward.request.body, AttemptBody::Empty) { BodyReading::Whole } else { rules.reading() };
     let target = incoming.without_hidden_parameters();
-    let transcoder = forward.to.service.methods.as_ref().and_then(GrpcMethods::transcoder);
+    let transcoder = forward.to.service().methods.as_ref().and_then(GrpcMethods::transcoder);
     let with_set_fields = |transcoder: Arc<Transcoder>| incoming.with_set_fields(&transcoder, target.as_ref());
     let target = transcoder.map(with_set_fields).transpose()?.flatten().or(target);
     let (size_max, too_large) = match reading {
@@ -134,8 +134,7 @@ async fn check_and_change(
     }
     // The caller has been told to go on.
     request.headers.remove(header::EXPECT);
-    let body = Some(worked.body.unwrap_or(body)).filter(|body| !body.is_empty());
-    request.body = body.map_or(AttemptBody::Empty, |body| AttemptBody::Replayable(ReplayBuffer::whole(body)));
+    request.body = AttemptBody::whole(worked.body.unwrap_or(body));
     if let Some(target) = target {
         (request.path, request.query) = (target, None);
     }
@@ -220,7 +219,7 @@ fn incoming_request<'a>(
         headers: forward.sent_headers(),
         query: forward.sent_query(&admitted.checked),
         target: &forward.request.path,
-        is_protobuf: forward.to.service.methods.is_some(),
+        is_protobuf: forward.to.service().methods.is_some(),
     }
 }
 

@@ -50,7 +50,7 @@ use miss::Miss;
 /// Whether the route may answer the request from the cache. The service's capacity is then checked only before a fetch.
 #[inline(always)]
 pub(super) fn takes(live: &LiveRoute, method: &Method) -> bool {
-    live.cache.is_some() && matches!(*live.route.request.method_for(method), Method::GET | Method::HEAD)
+    live.cache.is_some() && !live.is_fallback && matches!(*live.route.request.method_for(method), Method::GET | Method::HEAD)
 }
 
 /// Answers a request from the cache, fetching on a miss, by replacing `action` with the response. A request that bypasses the cache is left
@@ -87,7 +87,7 @@ async fn find_or_fetch(
     let environment = &context.connection.environment;
     let keyed = KeyedRequest {
         admitted,
-        service: forward.to.service,
+        service: forward.to.service(),
         path: &request.path,
         raw_query: request.query.as_deref(),
         headers: &request.headers,

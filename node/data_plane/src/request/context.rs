@@ -144,7 +144,7 @@ impl RequestContext {
 
     #[inline]
     pub(super) fn for_forwarding(&mut self, prepared: &PreparedForward<'_>, checked: &CheckedRequest<'_>) -> ForwardContext<'_> {
-        if self.report.tracing.is_some() && forward::is_call(prepared.to.service, &prepared.request, self.is_h1()) {
+        if self.report.tracing.is_some() && forward::is_call(prepared.to.service(), &prepared.request, self.is_h1()) {
             self.report.trace_call(&prepared.request.path);
         }
         let Self { connection, report, attempts, interims, .. } = self;

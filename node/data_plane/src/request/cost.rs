@@ -3,7 +3,10 @@
 //!
 //! The charge is made when the request ends, in whatever way, and before the caller gets the last piece of the response.
 
-use super::{AdmittedRequest, RequestContext, ResponseBody, environment::RequestEnvironment, forward::Attempts, prepare::PreparedAction};
+use super::{
+    AdmittedRequest, RequestContext, ResponseBody, environment::RequestEnvironment, forward::Attempts, prepare::PreparedAction,
+    stream_usage,
+};
 use crate::{
     bodies::{
         copy::BodyWatcher,
@@ -56,6 +59,7 @@ pub(super) fn watch(response: &mut Response<ResponseBody>, action: &PreparedActi
         if is_own {
             cost.watch(response);
         }
+        stream_usage::hide(response);
     }
 }
 

@@ -8,7 +8,7 @@
 use super::{AdmittedRequest, RequestContext, ResolvedAction, cookies::cookies, prepare::PreparedForward};
 use crate::{
     cache::key::KeyWriter,
-    live::snapshot::{LiveForward, LiveService, RouteService},
+    live::snapshot::{LiveForward, LiveService},
     protocol::caller_address::Scheme,
 };
 use config::BalancePolicy;
@@ -37,13 +37,14 @@ pub(super) fn number(headers: &HeaderMap, name: &str, service: &LiveService, is_
     }
 }
 
-/// Returns the service of a traffic split that has set the caller's affinity cookie. `None` if its weight is 0 by now, or if the split has
-/// a `sticky` key, which decides instead.
-pub fn side<'a>(to: &'a LiveForward, headers: &HeaderMap) -> Option<&'a RouteService> {
+/// Returns the side of a traffic split that has set the caller's affinity cookie. `None` if its weight is 0 by now, or if the split has a
+/// `sticky` key, which decides instead.
+pub fn side(to: &LiveForward, headers: &HeaderMap) -> Option<usize> {
     let mut before = 0;
-    to.split.iter().filter(|it| to.sticky.is_none() && std::mem::replace(&mut before, it.upto) < it.upto).find(|it| {
+    to.split.iter().position(|it| {
+        let has_weight = std::mem::replace(&mut before, it.upto) < it.upto;
         let BalancePolicy::Cookie { name, .. } = &it.service.service.balance else { return false };
-        read(headers, name).is_some_and(|(number, _)| number == tagged(number, &it.service))
+        to.sticky.is_none() && has_weight && read(headers, name).is_some_and(|(number, _)| number == tagged(number, &it.service))
     })
 }
 
@@ -56,11 +57,15 @@ pub(super) fn is_alone(line: &HeaderValue, service: &LiveService) -> bool {
 
 /// Returns the id of the endpoint that the caller's session affinity cookie points to.
 #[cold]
-pub fn marked_endpoint(service: &LiveService, headers: &HeaderMap, secret: impl FnOnce() -> KeyWriter) -> Option<u64> {
+pub(super) fn marked_endpoint(service: &LiveService, headers: &HeaderMap, secret: impl FnOnce() -> Option<KeyWriter>) -> Option<u64> {
     let BalancePolicy::Cookie { name, .. } = &service.service.balance else { return None };
     let (_, wanted) = read(headers, name)?;
-    let secret = secret();
-    service.endpoints.load().ids.iter().copied().find(|id| mark(&secret, service, *id) == wanted)
+    with_mark(service, wanted, &secret()?)
+}
+
+/// Returns the id of the service's endpoint that has this mark.
+pub(super) fn with_mark(service: &LiveService, wanted: u64, secret: &KeyWriter) -> Option<u64> {
+    service.endpoints.load().ids.iter().copied().find(|id| mark(secret, service, *id) == wanted)
 }
 
 /// The id of the endpoint that has answered.
@@ -72,13 +77,14 @@ pub(super) fn answering_endpoint(service: &LiveService, context: &RequestContext
 
 /// Sets the session affinity cookie, unless the caller's cookie already points to the endpoint that has answered.
 pub(super) fn set(headers: &mut HeaderMap, forward: &PreparedForward<'_>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
-    let service = &**forward.to.service;
+    let service = &**forward.to.service();
     let BalancePolicy::Cookie { name, max_age_s } = &service.service.balance else { return };
     let ResolvedAction::Forward(target) = &admitted.action else { return };
-    let Some(id) = answering_endpoint(service, context).filter(|id| forward.to.affinity != Some(*id)) else { return };
+    let Some(id) = answering_endpoint(service, context).filter(|id| forward.to.affinity.key() != Some(*id)) else { return };
     let mark = mark(&context.connection.environment.cache.secret.load().cookie_writer(), service, id);
     let max_age = max_age_s.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
     let secure = if admitted.checked.origin.scheme == Scheme::Https { "; Secure" } else { "" };
-    let cookie = format!("{name}={:016x}{mark:016x}; Path=/; HttpOnly; SameSite=Lax{max_age}{secure}", target.affinity.unwrap_or_default());
+    let cookie =
+        format!("{name}={:016x}{mark:016x}; Path=/; HttpOnly; SameSite=Lax{max_age}{secure}", target.affinity.key().unwrap_or_default());
     headers.append(header::SET_COOKIE, HeaderValue::try_from(cookie).expect("the name was checked"));
 }

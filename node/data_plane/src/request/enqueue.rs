@@ -154,7 +154,7 @@ async fn message_of(
         id: key.as_ref().map_or_else(random, |key| key.id),
         stored: context.wall_time(),
         group: enqueue.group.as_ref().and_then(|part| keys.hash_part(part)).map(|hash| NonZeroU64::MIN | hash),
-        affinity: forward.to.affinity.and_then(NonZeroU64::new),
+        affinity: forward.to.affinity.key().and_then(NonZeroU64::new),
         fingerprint: key.as_ref().map(|key| key.fingerprint),
     };
     let mut headers = kept_headers(&request.headers, enqueue, changed, admitted, context);

@@ -3,12 +3,15 @@
 
 use super::{
     AdmittedRequest, RequestContext, ResponseBody, error_pages,
-    forward::{AttemptBody, Attempts, Destination, ForwardContext, UpstreamRequest},
-    own_request,
+    forward::{AttemptBody, Attempts, ForwardContext},
 };
-use crate::{live::snapshot::LiveRoute, telemetry::request_id::X_REQUEST_ID};
-use actors::service::EndpointFailure;
-use config::ErrorService;
+use crate::{
+    live::snapshot::LiveRoute,
+    request::outgoing::{Outgoing, OwnRequest},
+    telemetry::request_id::X_REQUEST_ID,
+};
+use actors::service::{EndpointFailure, choice::Affinity};
+use config::{ErrorService, Way};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header, request::Parts, uri::PathAndQuery};
 use http_body_util::{BodyExt as _, Limited};
 use std::{sync::Arc, time::Duration};
@@ -72,25 +75,15 @@ async fn fetch(
 ) -> Option<Response<bytes::Bytes>> {
     let world = context.world();
     let snapshot = context.connection.environment.snapshot.load_full();
-    let service = snapshot.service(&errors.service)?;
-    let load = service.load.route(live.route.id_without_operation().as_str());
-    let to = Destination { route: live, service, load: &load, affinity: None };
-    let request = UpstreamRequest {
-        method: Method::GET,
-        is_idempotent: true,
-        path: PathAndQuery::from_static("/"),
-        raw_path: None,
-        query: None,
-        headers,
-        identity: None,
-        body: AttemptBody::Empty,
-        upgrade: None,
-    };
+    let destination = &snapshot.destination(&live.route, Way::ErrorPage, &errors.service)?;
+    let to = Outgoing { route: live, destination, affinity: Affinity::None };
+    let path = PathAndQuery::from_static("/");
+    let request = OwnRequest { method: Method::GET, path, raw_query: None, headers, body: AttemptBody::Empty, made_for: None };
     let mut attempts = Attempts::single();
     let exchange = async {
-        let response = own_request::send(&to, request, (&snapshot, context.request_id()), ForwardContext::own(world, &mut attempts)).await;
+        let response = to.send(request, (&snapshot, context.request_id()), ForwardContext::own(world, &mut attempts)).await;
         let (head, body) = response.ok()?.into_parts();
-        service.metrics.count_response(head.status);
+        to.service().metrics.count_response(head.status);
         let body = Limited::new(body, PAGE_BYTES_MAX).collect().await.ok()?.to_bytes();
         Some(Response::from_parts(head, body))
     };

@@ -23,42 +23,27 @@ pub(crate) use call_body::CallBody;
 pub(crate) use upstream_request::{AttemptBody, UpstreamRequest};
 
 use crate::{
-    live::snapshot::{LiveRoute, LiveService},
+    live::snapshot::LiveService,
     outbound::{
         added_headers::AddedHeaders,
         upstream_credentials::{ServiceCredentials, TOKEN_WAIT},
     },
     protocol::incoming_body::InterimResponses,
-    request::{ResponseBody, connection::ConnectionContext, context::is_grpc, rejection::Rejection, step::apart},
+    request::{ResponseBody, connection::ConnectionContext, context::is_grpc, outgoing::Outgoing, rejection::Rejection, step::apart},
     telemetry::{access_log::AttemptOutcome, metrics::RetryResult, traces::Trace},
 };
-use actors::{
-    overload::RouteLoad,
-    service::{EndpointFailure, TriedEndpoints},
-};
+use actors::service::{EndpointFailure, TriedEndpoints, choice::Affinity};
 use attempt::{Attempt, Resend};
 use cluster::{World, backoff::backoff};
 use config::RetryPolicy;
 use deadlines::AttemptDeadlines;
-use http::{Method, Response, Version};
+use http::{HeaderMap, Method, Response, StatusCode, Version, header};
 use load_sample::LoadSample;
 use std::{
     net::IpAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
-
-/// The route and the service to which a request is forwarded.
-#[derive(Clone, Copy)]
-pub(crate) struct Destination<'a> {
-    /// The route, which has the deadlines and the retry policy where they differ from those of the service.
-    pub(crate) route: &'a LiveRoute,
-    pub(crate) service: &'a Arc<LiveService>,
-    /// The latency statistics of this route at this service.
-    pub(crate) load: &'a RouteLoad,
-    /// The hash by which a hashing balancer chooses the endpoint.
-    pub(crate) affinity: Option<u64>,
-}
 
 /// What forwarding needs to know of a request in addition to its content.
 pub(crate) struct ForwardContext<'a> {
@@ -112,11 +97,11 @@ pub(crate) fn is_call(service: &LiveService, request: &UpstreamRequest, is_from_
 
 /// Forwards a request, with retries. Returns the head of the endpoint's response; its body is still to come.
 pub(crate) async fn forward(
-    to: &Destination<'_>,
+    to: &Outgoing<'_>,
     request: &mut UpstreamRequest,
     context: &mut ForwardContext<'_>,
 ) -> Result<Response<ResponseBody>, Rejection> {
-    let Destination { route: live, service, affinity, .. } = *to;
+    let (live, service) = (to.route, to.service());
     let h1_timer = context.caller.filter(|caller| caller.version != Version::HTTP_2).map(|caller| &*caller.connection.timer);
     let mut deadlines = AttemptDeadlines::new(live.route.deadlines_at(&service.service), context.started, h1_timer, context.world);
     let is_call = is_call(service, request, h1_timer.is_some());
@@ -129,8 +114,7 @@ pub(crate) async fn forward(
     context.attempts.service = Some(service.clone());
     service.budget.deposit(context.started);
     context.attempts.permit = Some(service.state.breaker().acquire_request()?);
-    let tokens = service.credentials.as_ref().and_then(ServiceCredentials::tokens);
-    if let Some(tokens) = tokens
+    if let Some(tokens) = service.credentials.as_ref().and_then(ServiceCredentials::tokens)
         && !tokens.attach(&mut request.headers, context.world.now())
         && !apart(|| tokens.wait_and_attach(&mut request.headers, &**context.world, deadlines.at_most(TOKEN_WAIT))).await
     {
@@ -139,12 +123,12 @@ pub(crate) async fn forward(
 
     let mut sample = LoadSample::begin(to, context);
     let policy = live.route.retry.as_deref().unwrap_or(&service.service.retry);
-    let mut retries = Retries { policy, service, tried: TriedEndpoints::default() };
+    let mut retries = Retries { policy, to, tried: TriedEndpoints::default() };
     // Whether a closed connection to this endpoint was replaced already, and whether the next attempt has to open a new one.
     let mut has_replaced = false;
     let mut needs_new = false;
     loop {
-        let mut attempt = Attempt::start(request, service, &deadlines, affinity, retries.tried, context)?;
+        let mut attempt = Attempt::start(request, service, &deadlines, &to.affinity, retries.tried, context)?;
         if is_call {
             attempt.expect_grpc(retries.may_follow_status(attempt.endpoint, context));
         }
@@ -156,6 +140,7 @@ pub(crate) async fn forward(
                 if status >= 400
                     && policy.statuses.contains(&status)
                     && attempt.is_repeatable()
+                    && !to.affinity.is_bound()
                     && let Some(delay) = retries.next_delay(&attempt, false, &deadlines, context)
                 {
                     // The endpoint's load has counted the status as a failure where it is one.
@@ -163,8 +148,8 @@ pub(crate) async fn forward(
                     apart(|| wait_before_retry(delay, context)).await;
                     continue;
                 }
-                if let Some(tokens) = tokens {
-                    tokens.response_received(response.status(), &request.headers, &**context.world);
+                if let Some(credentials) = &service.credentials {
+                    note_acceptance(credentials, service, response.status(), &request.headers, &**context.world);
                 }
                 sample.answered(status, context.attempts);
                 request.finish();
@@ -199,10 +184,30 @@ pub(crate) async fn forward(
     }
 }
 
+/// Records whether the service has accepted shoal's credentials. A refusal counts only if it cannot be meant for the caller's own.
+#[inline(never)]
+fn note_acceptance(credentials: &ServiceCredentials, service: &LiveService, status: StatusCode, sent: &HeaderMap, world: &dyn World) {
+    if let Some(tokens) = credentials.tokens() {
+        tokens.response_received(status, sent, world);
+    }
+    let is_only_credential = || match credentials {
+        ServiceCredentials::Fixed { name, value } => {
+            let is_key = name.as_str().ends_with("key") && !sent.contains_key(header::AUTHORIZATION);
+            sent.get(name) == Some(value) && (name == header::AUTHORIZATION || is_key)
+        }
+        ServiceCredentials::Token { .. } => true,
+    };
+    match status.as_u16() {
+        ..=399 => service.outcomes.refused_credentials.end(),
+        status @ (401 | 402) if is_only_credential() => service.outcomes.refused_credentials.add(status, world.now()),
+        _ => {}
+    }
+}
+
 /// Decides whether a request gets another attempt.
 struct Retries<'a> {
     policy: &'a RetryPolicy,
-    service: &'a LiveService,
+    to: &'a Outgoing<'a>,
     tried: TriedEndpoints,
 }
 
@@ -230,17 +235,19 @@ impl Retries<'_> {
     fn may_follow_status(&self, endpoint: usize, context: &ForwardContext<'_>) -> bool {
         context.attempts.may_retry(self.policy.max)
             && !self.policy.statuses.is_empty()
+            && !self.to.affinity.is_bound()
             && self.has_endpoint_besides(self.tried.with(endpoint))
     }
 
     fn has_endpoint_besides(&self, tried: TriedEndpoints) -> bool {
-        (0..self.service.endpoints.load().upstreams.len()).any(|endpoint| !tried.contains(endpoint))
+        !matches!(self.to.affinity, Affinity::Require(_))
+            && (0..self.to.service().endpoints.load().upstreams.len()).any(|endpoint| !tried.contains(endpoint))
     }
 
     fn withdraw(&self, world: &dyn World) -> bool {
-        let is_affordable = self.service.budget.withdraw(world.now());
+        let is_affordable = self.to.service().budget.withdraw(world.now());
         if !is_affordable {
-            self.service.metrics.count_retry(RetryResult::OverBudget);
+            self.to.service().metrics.count_retry(RetryResult::OverBudget);
         }
         is_affordable
     }

@@ -10,7 +10,7 @@ pub(crate) use translated_body::TranslatedBody;
 use crate::{
     live::{
         grpc_methods::GrpcMethods,
-        snapshot::{LiveAction, LiveRoute, LiveService},
+        snapshot::{LiveRoute, LiveService},
     },
     outbound::request_body::{ReplayBuffer, UploadBody, UploadStatus},
     protocol::{
@@ -19,8 +19,9 @@ use crate::{
     },
     request::{
         RequestContext,
-        forward::{AttemptBody, Destination, UpstreamRequest},
+        forward::{AttemptBody, UpstreamRequest},
         grpc_web::WebForm,
+        outgoing::Outgoing,
         prepare::PreparedAction,
         rejection::Rejection,
         response_body::ResponseError,
@@ -81,7 +82,7 @@ impl<'a> CallContext<'a> {
 /// Whether the request goes to a service with `grpc`.
 #[inline]
 pub(super) fn is_wanted(action: &PreparedAction<'_>) -> bool {
-    matches!(action, PreparedAction::Forward(forward) if forward.to.service.methods.is_some())
+    matches!(action, PreparedAction::Forward(forward) if forward.to.service().methods.is_some())
 }
 
 /// Translates the request into a gRPC call. Waits until the whole body has come, unless its messages can be translated as they arrive.
@@ -99,13 +100,13 @@ pub(super) async fn begin(action: &mut PreparedAction<'_>, parts: &mut Parts, co
 /// Translates a request into a gRPC call. `None` if it is one already, or its service has no `grpc`. The form of a call by Connect is noted
 /// in `notes` for [`connect_form`], because its headers do not show it afterwards.
 pub(super) async fn begin_request(
-    to: &Destination<'_>,
+    to: &Outgoing<'_>,
     request: &mut UpstreamRequest,
     context: CallContext<'_>,
     notes: &mut Extensions,
 ) -> Result<Option<PendingCall>, Rejection> {
-    let Some(methods) = &to.service.methods else { return Ok(None) };
-    let mut call = CallRequest { methods, service: to.service, live: to.route, request, context };
+    let Some(methods) = &to.service().methods else { return Ok(None) };
+    let mut call = CallRequest { methods, service: to.service(), live: to.route, request, context };
     let transcoder = call.methods.transcoder();
     let request = &*call.request;
     let by_name = || transcoder.as_ref().and_then(|transcoder| transcoder.method(request.path.path()));
@@ -280,8 +281,7 @@ pub(super) fn connect_form(parts: &Parts, live: Option<&LiveRoute>) -> Option<Co
     // A binary call need not say that it is one. Names of methods begin with a capital letter.
     let looks_like_call = || {
         let is_method = parts.uri.path().rsplit('/').next().is_some_and(|name| name.starts_with(|first: char| first.is_ascii_uppercase()));
-        let Some(LiveAction::Forward(to)) = live.map(|live| &live.action) else { return false };
-        is_method && to.split.iter().any(|one| one.service.methods.is_some())
+        is_method && live.is_some_and(|live| live.route.services().iter().any(|service| service.grpc.is_some()))
     };
     let shown = || ConnectForm::of(&parts.method, &parts.headers, parts.uri.query().unwrap_or_default());
     parts.extensions.get().copied().or_else(|| shown().filter(|form| form.is_declared || looks_like_call()))

@@ -36,6 +36,10 @@ pub fn of_rejection(why: &Rejection, route: Option<&Route>, listener: &ListenerC
     Some(match why {
         Rejection::Path(why) => of_path(why, route)?,
         Rejection::BodyTooLarge => of_large_body(route?)?,
+        Rejection::Body(fault) if **fault == BodyFault::TooLarge && route?.max_body.is_none_or(|max| max.0 > config::WHOLE_BODY_MAX) => {
+            let what = format!("the route reads each body whole, which takes at most {}", ByteSize(config::WHOLE_BODY_MAX));
+            hint("whole_body", format!("{what}: give uploads a route without `fallback`, `operations_by`, and checks or edits of bodies"))
+        }
         Rejection::Body(fault) if **fault == BodyFault::TooLarge => of_large_body(route?)?,
         Rejection::UriTooLong => {
             let what = format!("the URL is longer than {}", limit_before_routing(listener, |bounds| bounds.uri_size));
@@ -102,8 +106,7 @@ fn of_large_body(route: &Route) -> Option<Hint> {
 /// Returns the troubleshooting hint to raise `deadlines.total` after a request has timed out. The cause may also have been the deadline of
 /// a gRPC call.
 fn of_total(route: &Route) -> Option<Hint> {
-    let config::RouteAction::Forward(to) = &route.action else { return None };
-    let total = to.split.iter().find_map(|(service, _)| route.deadlines_at(service).total)?;
+    let total = route.services().iter().find_map(|service| route.deadlines_at(service).total)?;
     Some(hint("total", format!("a request may take {}: raise `deadlines.total` of the route or its service", format_duration(total))))
 }
 

@@ -2,6 +2,7 @@
 //! `explain` and `diff --impact` they only record the steps.
 
 use crate::{
+    cache::key::KeyWriter,
     live::{
         auth::{HeaderEdit, LoginAttempt},
         bans::{BanCaller, FoundBan},
@@ -38,7 +39,7 @@ use config::{Expression, Importance, Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, request::Parts};
 use std::{
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
 #[expect(async_fn_in_trait, reason = "each task knows the type of its hooks, and so whether their futures are `Send`")]
@@ -173,6 +174,21 @@ pub trait AdmitHooks {
 
     /// Reports the result of an expression: whether the condition holds or the value exists, or else why the expression has failed.
     fn expression_evaluated(&mut self, expression: &Arc<Expression>, role: ExpressionUse<'_>, result: Result<bool, &str>);
+
+    /// Returns the time at which the health and the pauses of services are read. With `None`, all services count as usable.
+    fn time_for_health(&self) -> Option<Instant> {
+        None
+    }
+
+    /// Returns the secret with which cookies and sessions name their endpoint. `None` where no node runs, or their values are not known.
+    fn cookie_secret(&self) -> Option<KeyWriter> {
+        None
+    }
+
+    /// Whether the caller has authenticated a connection to this service, as with NTLM.
+    fn has_own_connection_to(&self, _service: &LiveService) -> bool {
+        false
+    }
 
     /// Decides whether a service with `overload` protection has capacity for the request. `caller` is a hash that identifies the caller.
     fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict;

@@ -10,7 +10,7 @@ mod refusal;
 mod signed_body;
 mod tally;
 
-pub(super) use credentials::{is_of_trusted_page, remove_credentials};
+pub(super) use credentials::{check_served_method, is_of_trusted_page, remove_credentials};
 pub(super) use recorded::answers_of_all_providers;
 
 use super::{
@@ -472,9 +472,10 @@ async fn ask_service(
         client_ip: checked.origin.client_ip,
         request_id: context.request_id().as_str(),
         is_h1: context.is_h1(),
+        private: &context.connection.private,
         received: context.wall_time(),
     };
-    match service.ask(&**context.world(), &asked).await {
+    match service.ask(context.world(), &asked).await {
         Ok(accepted) => {
             edits.extend(accepted.request_edits);
             context.service_edits.extend(accepted.response_edits);

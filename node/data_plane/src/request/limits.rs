@@ -281,7 +281,12 @@ pub(super) fn peek(request: MatchedRequest<'_>, parts: &Parts, hooks: &mut impl 
     let live = request.live_route;
     let exempt = conditions::maybe_exempt(live, request.checked, parts, hooks);
     let keys = KeyInputs { exempt: &exempt, ..request.checked.key_inputs(&parts.headers, &live.route, None) };
-    check_limits(live, &keys, false, |checks| hooks.peek_limits(checks)).map(drop).inspect_err(|why| hooks.limit_refused(why, &keys))
+    let peek = |checks: &[LimitCheck<'_>]| match live.has_body_operations {
+        // The operation may cost less than its route.
+        true => hooks.peek_limits(&checks.iter().map(|check| LimitCheck { cost: 1, ..*check }).collect::<SmallVec<[_; 4]>>()),
+        false => hooks.peek_limits(checks),
+    };
+    check_limits(live, &keys, false, peek).map(drop).inspect_err(|why| hooks.limit_refused(why, &keys))
 }
 
 /// Waits for other nodes and Redis to decide the rate limits that [`take`] could not decide locally.

@@ -1,32 +1,27 @@
-//! Handles routes with `mcp` (Model Context Protocol): keeps each session on the same endpoint, and limits `tools/list` to the tools that
-//! the caller may use. `operation.rs` selects the operation for a tool call.
+//! Handles routes with `mcp` (Model Context Protocol): keeps each session on the same endpoint. `operation.rs` selects the operation
+//! for a tool call, and `operation_list.rs` limits `tools/list` to the tools that the caller may use.
 //!
 //! The session id is prefixed with a hash of its endpoint, like the hash in a session affinity cookie, so no node has to store sessions.
 
 pub(super) mod login;
 
-use super::{
-    AdmittedRequest, Rejection, RequestContext, ResolvedAction, ResponseBody, bodies, endpoint_cookie, prepare::PreparedAction,
-    rejection::OperationRefusal,
-};
+use super::{AdmitHooks, Rejection, RequestContext, endpoint_cookie, prepare::PreparedAction, rejection::OperationRefusal};
 use crate::{
-    bodies::{
-        content_head,
-        operation_name::{McpMessage, UnclearBody},
-        tool_list,
-    },
-    live::snapshot::LiveAction,
+    bodies::operation_name::{McpMessage, UnclearBody},
+    live::snapshot::LiveRoute,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use config::{BodyOperations, HostPattern, Route};
-use http::{HeaderMap, HeaderName, HeaderValue, Response, Uri, header, request::Parts};
-use std::sync::Arc;
+use config::{HostPattern, Route};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 
 const SESSION: HeaderName = HeaderName::from_static("mcp-session-id");
 
-/// A request extension for MCP's `tools/list` that says, for each operation of the route, whether the caller may call it.
-#[derive(Clone)]
-pub(super) struct ShownTools(pub(super) Arc<[bool]>);
+/// Where a session lives.
+pub(super) struct Session {
+    /// The position of its service in the route's split.
+    pub(super) side: usize,
+    pub(super) endpoint: u64,
+}
 
 /// Checks that `Mcp-Method` and `Mcp-Name` agree with the body. An endpoint or a proxy behind shoal may go by the headers.
 pub(super) fn check_headers(message: &McpMessage, headers: &HeaderMap) -> Result<(), UnclearBody> {
@@ -40,10 +35,10 @@ pub(super) fn check_headers(message: &McpMessage, headers: &HeaderMap) -> Result
     if has_method && has_tool { Ok(()) } else { Err(UnclearBody::HeaderDiffers) }
 }
 
-/// Refuses an unknown `Origin` on an MCP route that matches any host and needs no credential. A web page can point its own host name at
-/// this node (DNS rebinding). The MCP server would notice that by `Host`, but shoal may send it another one.
-pub(super) fn check_origin(route: &Route, headers: &HeaderMap) -> Result<(), Rejection> {
-    if route.matcher.host != HostPattern::Any || !route.providers.is_empty() {
+/// Refuses an unknown `Origin` on an MCP route that matches any host, from a caller without a credential. A web page can point its own
+/// host name at this node (DNS rebinding). The MCP server would notice that by `Host`, but shoal may send it another one.
+pub(super) fn check_origin(route: &Route, has_credential: bool, headers: &HeaderMap) -> Result<(), Rejection> {
+    if route.matcher.host != HostPattern::Any || has_credential {
         return Ok(());
     }
     let is_known = |origin: &str| {
@@ -54,80 +49,44 @@ pub(super) fn check_origin(route: &Route, headers: &HeaderMap) -> Result<(), Rej
     if are_known { Ok(()) } else { Err(Rejection::Operation(OperationRefusal::ForeignOrigin)) }
 }
 
-/// Directs an MCP request to the endpoint that has its session, and removes from the session id the endpoint hash that shoal has put in
-/// front.
+/// Finds the endpoint that has the request's session. `None` for a request without one.
 #[cold]
-pub(super) fn begin(admitted: &mut AdmittedRequest<'_>, parts: &mut Parts, context: &RequestContext) -> Result<(), Rejection> {
-    if parts.extensions.get::<ShownTools>().is_some() {
-        parts.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-    }
-    let (ResolvedAction::Forward(target), LiveAction::Forward(forward)) = (&mut admitted.action, &admitted.live_route.action) else {
-        return Ok(());
-    };
-    let Some(sent) = parts.headers.get(SESSION) else { return Ok(()) };
-    let secret = context.connection.environment.cache.secret.load().cookie_writer();
-    let found = sent.to_str().ok().and_then(|sent| sent.split_once('.')).and_then(|(mark, id)| {
-        let mark = u64::from_str_radix(mark, 16).ok()?;
-        let (to, endpoint) = forward.split.iter().find_map(|to| {
-            let endpoint =
-                to.service.endpoints.load().ids.iter().copied().find(|id| endpoint_cookie::mark(&secret, &to.service, *id) == mark);
-            Some((to, endpoint?))
-        })?;
-        Some((to, endpoint, HeaderValue::try_from(id).ok()?))
+pub(super) fn session(live: &LiveRoute, headers: &HeaderMap, hooks: &impl AdmitHooks) -> Result<Option<Session>, Rejection> {
+    let sent = if live.is_mcp { headers.get(SESSION) } else { None };
+    let Some((sent, secret)) = sent.and_then(|sent| Some((sent, hooks.cookie_secret()?))) else { return Ok(None) };
+    let found = split_id(sent).and_then(|(mark, _)| {
+        let mut sides = live.sides().iter().enumerate();
+        sides.find_map(|(side, to)| Some(Session { side, endpoint: endpoint_cookie::with_mark(&to.service, mark, &secret)? }))
     });
-    let (to, endpoint, id) = found.ok_or(Rejection::Operation(OperationRefusal::SessionGone))?;
-    (target.to, target.affinity) = (to, Some(endpoint));
-    parts.headers.insert(SESSION, id);
-    Ok(())
+    found.map(Some).ok_or(Rejection::Operation(OperationRefusal::SessionGone))
 }
 
-pub(super) async fn finish(
-    response: &mut Response<ResponseBody>,
-    action: &PreparedAction<'_>,
-    admitted: &AdmittedRequest<'_>,
-    parts: &Parts,
-    context: &mut RequestContext,
-) -> Result<(), Rejection> {
-    let PreparedAction::Forward(forward) = action else { return Ok(()) };
-    if let Some((id, endpoint)) = response.headers().get(SESSION).zip(endpoint_cookie::answering_endpoint(forward.to.service, context)) {
-        let mark = endpoint_cookie::mark(&context.connection.environment.cache.secret.load().cookie_writer(), forward.to.service, endpoint);
+/// Splits a caller's session id into the mark of its endpoint and the id that this endpoint has made.
+fn split_id(sent: &HeaderValue) -> Option<(u64, HeaderValue)> {
+    let (mark, id) = sent.to_str().ok()?.split_once('.')?;
+    u64::from_str_radix(mark, 16).ok().zip(HeaderValue::try_from(id).ok())
+}
+
+/// Gives the session id the form that its endpoint knows.
+#[cold]
+pub(super) fn remove_mark(live: &LiveRoute, headers: &mut HeaderMap) {
+    if live.is_mcp
+        && let Some((_, id)) = headers.get(SESSION).and_then(split_id)
+    {
+        headers.insert(SESSION, id);
+    }
+}
+
+/// Puts the mark of the endpoint that has answered in front of its session id.
+#[cold]
+pub(super) fn add_mark(headers: &mut HeaderMap, action: &PreparedAction<'_>, context: &RequestContext) {
+    if let PreparedAction::Forward(forward) = action
+        && forward.to.route.is_mcp
+        && let Some((id, endpoint)) = headers.get(SESSION).zip(endpoint_cookie::answering_endpoint(forward.to.service(), context))
+    {
+        let mark =
+            endpoint_cookie::mark(&context.connection.environment.cache.secret.load().cookie_writer(), forward.to.service(), endpoint);
         let marked = HeaderValue::try_from([format!("{mark:016x}.").as_bytes(), id.as_bytes()].concat());
-        response.headers_mut().insert(SESSION, marked.expect("it was a value before"));
+        headers.insert(SESSION, marked.expect("it was a value before"));
     }
-    let route = &admitted.live_route.route;
-    let (Some(shown), Some(operations)) = (parts.extensions.get::<ShownTools>(), route.body_operations()) else { return Ok(()) };
-    if response.status() != http::StatusCode::OK {
-        return Ok(());
-    }
-    let is_stream = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
-    let whole = bodies::read_response(response, route.response.body_max(), context).await?;
-    let (shown, operations) = (shown.clone(), operations.clone());
-    let listed = bodies::run_apart(move || own_list(&whole.bytes, is_stream, &shown, &operations), context).await;
-    let listed = listed.ok_or(Rejection::ResponseBody)?;
-    let headers = response.headers_mut();
-    content_head::describe(headers, Some(listed.len()), None);
-    headers.remove(header::ETAG);
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-store"));
-    *response.body_mut() = ResponseBody::whole(listed.into());
-    Ok(())
-}
-
-/// The answer to `tools/list` without the tools that the caller may not call. `None` if it cannot be read.
-fn own_list(body: &[u8], is_stream: bool, shown: &ShownTools, operations: &BodyOperations) -> Option<String> {
-    let filtered = |json: &str| tool_list::filtered(json, |tool| operations.position(Some(tool)).is_some_and(|position| shown.0[position]));
-    let text = str::from_utf8(body).ok()?;
-    if !is_stream {
-        return filtered(text);
-    }
-    let mut events = String::new();
-    for event in text.replace("\r\n", "\n").split("\n\n").filter(|event| !event.is_empty()) {
-        let (data, others): (Vec<_>, Vec<_>) = event.lines().partition(|line| line.starts_with("data:"));
-        let json = data.iter().map(|line| &line["data:".len()..]).collect::<Vec<_>>().join("\n");
-        // Pings, and the first event of a stream that can be resumed, have no message.
-        let is_message = json.trim_start().starts_with(['{', '[']);
-        let data = if is_message { format!("data:{}", filtered(&json)?.replace('\n', "\ndata:")) } else { data.join("\n") };
-        events.extend(others.into_iter().chain((!data.is_empty()).then_some(&*data)).flat_map(|line| [line, "\n"]));
-        events.push('\n');
-    }
-    Some(events)
 }

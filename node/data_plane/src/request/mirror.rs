@@ -1,7 +1,8 @@
 //! Copies a request for its route's mirror services. The caller is never delayed: a separate task, in `exchange`, sends the copies.
 //!
 //! The copies are sent after the route's own service has responded. So nothing is mirrored if that service does not respond, and if both
-//! services read the same clock, the mirror never sees an earlier time.
+//! services read the same clock, the mirror never sees an earlier time. A request that goes on to a fallback is not mirrored: the fallback
+//! may be the mirror, and its response is not the one to compare with.
 
 mod answer_copy;
 mod exchange;
@@ -14,12 +15,14 @@ use crate::{
         memory::MemoryBudget,
     },
     cache::outcome::CacheResult,
-    live::snapshot::{LiveMirror, LiveMirrors, LiveService},
+    live::snapshot::{LiveMirror, LiveMirrors},
+    protocol::request_target::PathReadings,
     request::{ResolvedAction, enqueue, prepare::PreparedForward},
 };
 use answer_copy::AnswerCopy;
 use api::mirror_report::CopyResult;
 use cluster::stable_hash;
+use config::Way;
 use exchange::{CopiedRequest, Target};
 use http::{HeaderMap, Response, header};
 use std::sync::Arc;
@@ -75,6 +78,7 @@ fn is_answered_by_cache(result: CacheResult) -> bool {
 pub fn why_not_copied(admitted: &AdmittedRequest<'_>, sent: &HeaderMap, cache: Option<CacheResult>) -> Option<&'static str> {
     match admitted.action {
         _ if admitted.checked.head.upgrade.is_some() => Some("an upgrade is never copied"),
+        _ if admitted.live_route.is_fallback => Some("the request goes to a fallback"),
         ResolvedAction::Forward(_) if enqueue::of(admitted.live_route, sent).is_some() => Some("the request is stored in a queue"),
         ResolvedAction::Forward(_) => cache.is_some_and(is_answered_by_cache).then_some("the cache answers the request"),
         _ => Some("the request goes to no service"),
@@ -90,7 +94,7 @@ impl Copies {
         context: &RequestContext,
     ) -> Option<Box<Self>> {
         let request = &forward.request;
-        let present = forward.to.service;
+        let present = forward.to.service();
         let is_drawn = |mirror: &&Arc<LiveMirror>| {
             mirror.config.takes(&request.method)
                 && request.upgrade.is_none()
@@ -103,7 +107,7 @@ impl Copies {
         let mut skipped = Vec::new();
         let mut targets = Vec::new();
         for mirror in mirrors.iter().filter(is_drawn) {
-            match target(mirror, present, size, context) {
+            match target(mirror, forward, size, context) {
                 Ok(target) => targets.push(target),
                 Err(why) => skipped.push((mirror.clone(), why)),
             }
@@ -114,7 +118,7 @@ impl Copies {
 
     #[inline(never)]
     fn send(self, response: &mut Response<ResponseBody>, context: &mut RequestContext) {
-        if context.report.cache.is_some_and(|cache| is_answered_by_cache(cache.result)) {
+        if context.attempts.has_left_service || context.report.cache.is_some_and(|cache| is_answered_by_cache(cache.result)) {
             return;
         }
         let notes = &mut context.report.rules.get_or_insert_default().mirrors;
@@ -134,15 +138,20 @@ impl Copies {
 }
 
 /// Reserves a slot and memory for a copy to a mirror. Copies are the first thing to be dropped when the node or a service is overloaded.
-fn target(mirror: &Arc<LiveMirror>, present: &LiveService, size: usize, context: &RequestContext) -> Result<Target, CopyResult> {
+fn target(mirror: &Arc<LiveMirror>, forward: &PreparedForward<'_>, size: usize, context: &RequestContext) -> Result<Target, CopyResult> {
     let environment = &context.connection.environment;
-    let service = context.snapshot.service(&mirror.config.service).ok_or(CopyResult::Failed)?;
-    if !environment.pressure.load().is_calm() || present.load.is_limiting() || service.load.is_limiting() {
+    let (route, present) = (&forward.to.route.route, forward.to.service());
+    let to = context.snapshot.destination(route, Way::Mirror, &mirror.config.service).ok_or(CopyResult::Failed)?;
+    let may_leave = || PathReadings::of(forward.request.path.path()).is_none_or(|readings| readings.leaves_root);
+    if route.transparent && to.service.service.base_path.is_some() && may_leave() {
+        return Err(CopyResult::Failed);
+    }
+    if !environment.pressure.load().is_calm() || present.load.is_limiting() || to.service.load.is_limiting() {
         return Err(CopyResult::Overload);
     }
     let place = mirror.places.clone().try_acquire_owned().map_err(|_| CopyResult::Full)?;
     let memory = environment.copies.memory.reserve(size).ok_or(CopyResult::Full)?;
-    Ok(Target { mirror: mirror.clone(), service: service.clone(), _held: (place, memory) })
+    Ok(Target { mirror: mirror.clone(), to, _held: (place, memory) })
 }
 
 fn copied_request(

@@ -2,29 +2,35 @@
 //! happens only after the route has accepted the caller.
 
 use super::{
-    AdmitHooks, CheckedRequest, MatchedRequest, Rejection, conditions,
-    identify::Identification,
-    limits,
-    mcp::{self, ShownTools},
+    AdmitHooks, Arrival, CheckedRequest, MatchedRequest, Rejection,
+    as_served::FieldNames,
+    bans, conditions, cors,
+    identify::{self, Identification},
+    limits, mcp,
+    operation_list::{self, ShownOperations},
     rejection::OperationRefusal,
+    sent_path, transform,
 };
 use crate::{
     bodies::operation_name::{self, UnclearBody},
     live::snapshot::LiveRoute,
-    protocol::incoming_body::IncomingBody,
+    protocol::{incoming_body::IncomingBody, request_target::unescape, transcoding::ConnectForm},
 };
 use actors::credentials::identity::{AccessDenial, Identity};
-use config::{BodyOperations, LimitMode};
-use http::{HeaderMap, header, request::Parts};
+use bytes::Bytes;
+use config::{BodyOperations, LimitMode, OTHER_OPERATIONS};
+use http::{HeaderMap, Method, header, request::Parts, uri::PathAndQuery};
+use std::sync::Arc;
 
 /// Replaces `live` by the route's variant for the API operation or MCP tool that the request body names. If the operation refuses the
 /// caller, the request goes on as if the route had refused it.
 pub(super) async fn choose<'a>(
     live: &mut &'a LiveRoute,
     caller: &mut Identification,
-    checked: &CheckedRequest<'_>,
+    checked: &mut CheckedRequest<'_>,
     parts: &mut Parts,
     body: &mut IncomingBody,
+    arrival: &Arrival<'_, '_>,
     hooks: &mut impl AdmitHooks,
 ) -> Result<(), Rejection> {
     let route: &'a LiveRoute = live;
@@ -33,7 +39,7 @@ pub(super) async fn choose<'a>(
         return Ok(());
     }
     if route.is_mcp {
-        mcp::check_origin(&route.route, &parts.headers)?;
+        mcp::check_origin(&route.route, caller.identity().is_some(), &parts.headers)?;
     }
     limits::peek(MatchedRequest { checked, live_route: route }, parts, hooks)?;
     let Some(whole) = hooks.whole_body(body, route).await? else { return Ok(()) };
@@ -44,18 +50,30 @@ pub(super) async fn choose<'a>(
     }
     let position = match operations.field.clone() {
         Some(field) => {
-            let value = hooks.work_on_body(whole, move |whole| operation_name::field(whole, &field)).await?;
-            find(operations, value.as_deref())?.ok_or(Rejection::Operation(OperationRefusal::Unknown))?
+            if whole.is_empty() && operation_list::is_for_models(&field, &parts.method, checked) {
+                let shown = shown(route, operations, caller.identity(), checked, parts, hooks);
+                let has_others = shown.has(OTHER_OPERATIONS);
+                parts.extensions.insert(shown);
+                if !has_others {
+                    return Ok(());
+                }
+            }
+            let name = field.clone();
+            let value = hooks.work_on_body(whole.clone(), move |whole| operation_name::field(whole, &name)).await?;
+            let position = find(operations, value.as_deref())?;
+            if position.is_none() && whole.is_empty() && cors::preflight_method(parts).is_some() {
+                return Ok(());
+            }
+            let position = position.ok_or(Rejection::Operation(OperationRefusal::Unknown))?;
+            let named = Named { operations, position, field, value };
+            named.check_other_places(&route.operations[position], whole, checked, parts, hooks).await?;
+            position
         }
         None => {
             let message = hooks.work_on_body(whole, operation_name::mcp_message).await?;
             mcp::check_headers(&message, &parts.headers)?;
             if message.method.as_deref() == Some("tools/list") && !operations.routes.is_empty() {
-                let is_open = |tool: &LiveRoute| {
-                    check_caller(tool, caller.identity(), checked).is_ok()
-                        && conditions::hold(tool, checked, parts, caller.identity(), hooks)
-                };
-                let shown = ShownTools(route.operations.iter().map(|tool| is_open(tool)).collect());
+                let shown = shown(route, operations, caller.identity(), checked, parts, hooks);
                 parts.extensions.insert(shown);
             }
             if operations.routes.is_empty() {
@@ -68,10 +86,83 @@ pub(super) async fn choose<'a>(
     let chosen = &route.operations[position];
     hooks.route_found(chosen, &parts.headers);
     *live = chosen;
-    if let Err(why) = check_caller(chosen, caller.identity(), checked) {
+    // These have run for the route, and the operation has another id, and may have another path and method.
+    sent_path::check(chosen, checked, parts, arrival)?;
+    bans::check_on_route(chosen, checked, caller, hooks)?;
+    let allowed = identify::check_served_method(chosen, caller.identity(), parts, checked, hooks);
+    if let Err(why) = allowed.and_then(|()| check_caller(chosen, caller.identity(), checked)) {
         *caller = Identification::Decided(Err(why));
     }
     Ok(())
+}
+
+fn shown(
+    route: &LiveRoute,
+    operations: &BodyOperations,
+    identity: Option<&Identity>,
+    checked: &CheckedRequest<'_>,
+    parts: &Parts,
+    hooks: &impl AdmitHooks,
+) -> ShownOperations {
+    let is_open = |own: &LiveRoute| check_caller(own, identity, checked).is_ok() && conditions::hold(own, checked, parts, identity, hooks);
+    ShownOperations { operations: operations.clone(), are_shown: route.operations.iter().map(|own| is_open(own)).collect() }
+}
+
+/// The operation that a field of the body has named.
+struct Named<'a> {
+    operations: &'a BodyOperations,
+    position: usize,
+    field: Arc<str>,
+    value: Option<String>,
+}
+
+impl Named<'_> {
+    /// Refuses a request from which the endpoint may read another operation. Many frameworks merge the query into the body, and a gRPC
+    /// message also takes fields from the path, and under their JSON names.
+    async fn check_other_places(
+        self,
+        live: &LiveRoute,
+        body: Bytes,
+        checked: &CheckedRequest<'_>,
+        parts: &Parts,
+        hooks: &mut impl AdmitHooks,
+    ) -> Result<(), Rejection> {
+        let names = FieldNames::of(live, checked, &parts.method);
+        let text = |escaped: &str| String::from_utf8_lossy(&unescape(escaped)).into_owned();
+        for (name, value) in checked.query.split(['&', ';']).map(|pair| pair.split_once('=').unwrap_or((pair, ""))) {
+            let name = text(name);
+            let plain = name.split('[').next().unwrap_or_default();
+            // The body may be one field of the message, and a parameter then has that field's name in front.
+            let is_of_message = |names: &FieldNames| {
+                names.are_same(&self.field, &name) || name.split('.').any(|part| operation_name::is_same_name(part, &self.field))
+            };
+            let is_field = operation_name::is_same_name(plain, &self.field) || names.as_ref().is_some_and(is_of_message);
+            if is_field
+                && !live.route.request.removes_parameter(name.as_bytes())
+                && find(self.operations, Some(&text(value)))? != Some(self.position)
+            {
+                return Err(UnclearBody::UrlDiffers.into());
+            }
+        }
+        let Some(names) = names else { return Ok(()) };
+        let method = live.route.request.method_for(&parts.method);
+        let has_message_in_query = method == Method::GET && ConnectForm::of(method, &parts.headers, &checked.query).is_some();
+        if has_message_in_query || self.differs_in_path(live, method, checked) {
+            return Err(UnclearBody::UrlDiffers.into());
+        }
+        let field = self.field;
+        let is_other_name = move |name: &str| name != &*field && names.are_same(&field, name);
+        let has_other_name = hooks.work_on_body(body, |body| operation_name::has_member(body, is_other_name)).await;
+        if has_other_name { Err(UnclearBody::OtherCase.into()) } else { Ok(()) }
+    }
+
+    fn differs_in_path(&self, live: &LiveRoute, method: &Method, checked: &CheckedRequest<'_>) -> bool {
+        let path = transform::rewritten_path(&live.route, &checked.path).ok().and_then(|path| PathAndQuery::try_from(&*path).ok());
+        let of_body =
+            |names: &[&str]| matches!(names, [only] if operation_name::is_same_name(only, &self.field)).then(|| self.value.clone());
+        let mut transcoders = live.sides().iter().filter_map(|to| to.service.methods.as_ref()?.transcoder());
+        path.is_some_and(|path| transcoders.any(|transcoder| !matches!(transcoder.with_fields(method, &path, of_body), Ok(None))))
+    }
 }
 
 fn find(operations: &BodyOperations, value: Option<&str>) -> Result<Option<usize>, UnclearBody> {

@@ -7,7 +7,7 @@ use super::{
     prepare::PreparedForward,
 };
 use crate::{
-    live::snapshot::{LiveRoute, LiveService, RouteService},
+    live::snapshot::{LiveDestination, LiveRoute, LiveService},
     protocol::caller_address::address_key,
 };
 use actors::{credentials::identity::Credential, overload::Verdict};
@@ -22,7 +22,7 @@ const RETRY_AFTER_MAX: u64 = 4;
 
 #[inline(always)]
 pub(super) fn check(
-    chosen: Option<&RouteService>,
+    chosen: Option<&LiveDestination>,
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,
     caller: &Identification,
@@ -48,7 +48,12 @@ pub(super) fn check_before_fetch(
     hooks: &mut impl AdmitHooks,
 ) -> Result<(), Rejection> {
     let keys = admitted.checked.key_inputs(&forward.request.headers, &admitted.live_route.route, admitted.identity.as_deref());
-    forward.to.service.service.overload.map_or(Ok(()), |_| decide(forward.to.service, &keys, hooks))
+    forward.to.service().service.overload.map_or(Ok(()), |_| decide(forward.to.service(), &keys, hooks))
+}
+
+/// Sheds a request that has failed over to this service.
+pub(super) fn check_fallback(to: &LiveDestination, request: &KeyInputs<'_>, hooks: &mut impl AdmitHooks) -> Result<(), Rejection> {
+    to.service.service.overload.map_or(Ok(()), |_| decide(&to.service, request, hooks))
 }
 
 fn decide(service: &Arc<LiveService>, request: &KeyInputs<'_>, hooks: &mut impl AdmitHooks) -> Result<(), Rejection> {

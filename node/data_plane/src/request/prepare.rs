@@ -9,10 +9,11 @@ use crate::{
         action::{ForwardTarget, ResolvedAction},
         as_sent::SentRequest,
         context::RequestContext,
-        endpoint_cookie, enqueue,
-        forward::{AttemptBody, Destination, UpstreamRequest},
+        enqueue,
+        forward::{AttemptBody, UpstreamRequest},
         grpc_call::PendingCall,
         head::CheckedRequest,
+        outgoing::Outgoing,
         transform::wants_raw_query,
         upstream_head::UpstreamHead,
     },
@@ -38,7 +39,7 @@ pub(super) enum PreparedAction<'a> {
 }
 
 pub(super) struct PreparedForward<'a> {
-    pub(super) to: Destination<'a>,
+    pub(super) to: Outgoing<'a>,
     pub(super) request: UpstreamRequest,
     /// The pending gRPC call, once the request has been translated into one. The caller gets its response in another form.
     pub(super) call: Option<Box<PendingCall>>,
@@ -78,8 +79,7 @@ pub(super) fn forward<'a>(
         unreachable!("the action was looked at")
     };
     let secret = || context.connection.environment.cache.secret.load().cookie_writer();
-    let affinity = target.affinity.map(|key| endpoint_cookie::marked_endpoint(&target.to.service, &parts.headers, secret).unwrap_or(key));
-    let to = Destination { route: live, service: &target.to.service, load: &target.to.load, affinity };
+    let to = Outgoing { route: live, destination: target.to, affinity: target.endpoint(live, &parts.headers, || Some(secret())) };
     let keys = (context.accepted_by, &*context.connection.environment.keys);
     let mut sent = if live.keeps_sent_headers { Some(SentRequest::keep(parts, checked, live, keys)) } else { None };
     let request = upstream_request(parts, body, target, checked, live, identity.as_ref(), context);

@@ -9,7 +9,7 @@ mod changes;
 mod connection;
 mod ext_proc;
 
-pub(super) use changes::ProcessedHeaders;
+pub(super) use changes::{ProcessedHeaders, ProcessedPath};
 pub(super) use ext_proc::ImmediateStatus;
 
 use super::{

@@ -7,6 +7,7 @@ use crate::{
         api_version::{self, VersionRequest},
         bans, cors,
         early_answer::EarlyAnswer,
+        final_slash,
         head::{Arrival, CheckedRequest},
         hooks::AdmitHooks,
         limits, redirect,
@@ -62,6 +63,9 @@ pub(super) fn find_route<'a>(
     hooks.offer_to_sample(live.metrics.sample_slot, || RoutedRequest { route: Some(route), checked, parts, arrival });
     if snapshot.closed.are_possible() && snapshot.closed.refuse(&snapshot.gateway, route, &routing) {
         return Err(Rejection::Closed.into());
+    }
+    if snapshot.has_operations_at_fixed_path {
+        final_slash::check(route, checked, parts, arrival)?;
     }
     if live.names_added_header {
         checked.write_origin(&mut parts.headers);
@@ -120,16 +124,20 @@ pub(super) fn find_operation(
 ) -> Result<Option<usize>, Rejection> {
     let document = &operations.document;
     let path = if document.is_of_service { transform::rewritten_path(route, path)? } else { Cow::Borrowed(&*path.text) };
-    let find = |method: &Method| {
+    let find_at = |method: &Method, path: &str| {
         let method = if document.is_of_service { route.request.method_for(method) } else { method };
-        let index = document.used.document.find(method, document.below_base(&path).ok_or(Vec::new())?)?;
+        let index = document.used.document.find(method, document.below_base(path).ok_or(Vec::new())?)?;
         operations.position(index).ok_or(Vec::new())
     };
+    let find = |method: &Method| find_at(method, &path);
+    let is_stricter = |position: &usize| !route.protection().is_at_least_as_strict_as(operations.routes[*position].protection());
     match find(&parts.method) {
         Ok(position) => Ok(Some(position)),
-        Err(_) if document.used.mode == LimitMode::Shadow || cors::preflight_method(parts).is_some_and(|asked| find(&asked).is_ok()) => {
-            Ok(None)
+        // The endpoint may ignore a final slash.
+        Err(_) if document.used.mode == LimitMode::Shadow => {
+            Ok(find_at(&parts.method, &final_slash::toggled(&path)).ok().filter(is_stricter))
         }
+        Err(_) if cors::preflight_method(parts).is_some_and(|asked| find(&asked).is_ok()) => Ok(None),
         Err(allowed) => Err(Rejection::NoOperation(allowed)),
     }
 }

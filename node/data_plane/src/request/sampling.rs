@@ -109,7 +109,9 @@ fn kept_headers(headers: &HeaderMap, checked: &CheckedRequest<'_>, gateway: &Gat
         let is_hidden = !value.is_empty() && (is_secret_header(name, gateway) || value.len() > VALUE_MAX || has_credential(value, gateway));
         (name, (!is_hidden).then_some(value))
     });
-    KeptHeaders::new(&kept.collect::<SmallVec<[_; 16]>>())
+    // The route decides whether these pass. They may be credentials in another spelling.
+    let underscored = checked.set_aside.iter().flat_map(|aside| &aside.underscored).map(|(name, _)| (name, None));
+    KeptHeaders::new(&kept.chain(underscored).collect::<SmallVec<[_; 16]>>())
 }
 
 fn is_secret_header(name: &HeaderName, gateway: &GatewayConfig) -> bool {

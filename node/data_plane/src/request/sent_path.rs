@@ -8,13 +8,13 @@ use super::{
     api_version::{self, VersionRequest},
     head::{Arrival, CheckedRequest},
     rejection::{PathRefusal, Rejection},
-    routing,
+    routing, transform,
 };
 use crate::{
     live::snapshot::LiveRoute,
     protocol::request_target::{self, NormalPath, PathReadings, RawTarget, StableStart},
 };
-use config::{KeyPart, PathRewrite, Route, RouteAction, RoutingRequest, percent};
+use config::{KeyPart, LimitMode, PathRewrite, Route, RoutingRequest, percent};
 use http::request::Parts;
 use std::borrow::Cow;
 
@@ -118,7 +118,11 @@ impl ReadRequest<'_> {
     fn is_decided_by(&self, start: &StableStart) -> bool {
         let LiveRoute { route, version, has_expressions, .. } = self.live;
         let snapshot = self.arrival.snapshot;
-        let has_rules = *has_expressions || version.is_some() || route.operation.is_some() || route.operations.is_some();
+        let has_rules = *has_expressions
+            || version.is_some()
+            || route.operation.is_some()
+            || route.operations.is_some()
+            || route.service_document().is_some();
         let may_leave = start.may_climb && self.is_confined();
         if has_rules || may_leave || self.counted_captures().next().is_some() || snapshot.closed.are_possible() {
             return false;
@@ -130,7 +134,7 @@ impl ReadRequest<'_> {
     /// paths.
     fn is_confined(&self) -> bool {
         let route = &self.live.route;
-        let has_base = matches!(&route.action, RouteAction::Forward(to) if to.split.iter().any(|(service, _)| service.base_path.is_some()));
+        let has_base = route.sides().any(|service| service.base_path.is_some());
         has_base || route.request.path.is_some() || route.refuses_above_root
     }
 
@@ -147,6 +151,9 @@ impl ReadRequest<'_> {
         if readings.leaves_root && self.is_confined() {
             return Err(Rejection::Path(PathRefusal::LeavesRoute));
         }
+        if !self.are_of_one_service_operation(&readings) {
+            return Err(Rejection::Path(PathRefusal::OtherReading("an endpoint may read the path as that of another operation".into())));
+        }
         let is_prefix_alone = self.checked.path.match_text() == self.prefix;
         let whole = |rest: &String| if is_prefix_alone && rest == "/" { self.prefix.into() } else { [self.prefix, rest].concat() };
         let readings: Vec<String> = readings.all.iter().map(whole).collect();
@@ -157,6 +164,19 @@ impl ReadRequest<'_> {
             }
         }
         Ok(readings)
+    }
+
+    /// Whether all readings are the same operation in the OpenAPI document of a fallback's or an operation's service.
+    fn are_of_one_service_operation(&self, readings: &PathReadings) -> bool {
+        let route = &self.live.route;
+        let Some(document) = route.service_document().filter(|it| it.used.mode == LimitMode::Enforce) else { return true };
+        let operation = |reading: &String| {
+            let whole = [self.prefix, reading].concat();
+            let path = NormalPath::of_reading(&whole);
+            let path = transform::rewritten_path(route, &path).ok()?;
+            document.used.document.find(route.request.method_for(&self.parts.method), document.below_base(&path)?).ok()
+        };
+        readings.all.windows(2).all(|pair| operation(&pair[0]) == operation(&pair[1]))
     }
 
     /// Describes the route or rule that applies to this interpretation of an ambiguous path, if the request has not been checked against
@@ -185,7 +205,7 @@ impl ReadRequest<'_> {
                 Err(_) => return Ok(Some("is not an operation of the OpenAPI document".into())),
             }
         }
-        if route.id != live.route.id {
+        if route.id != *live.route.body_operation().map_or(&live.route.id, |operation| &operation.route) {
             return Ok(Some(format!("belongs to `{}`", route.id)));
         }
         // Captures are read by the match that the request has met.

@@ -28,7 +28,7 @@ pub(crate) struct SetAside {
     refusal: Option<Rejection>,
     /// Why the path has no strict normal form.
     pub(super) path_error: Option<TargetError>,
-    underscored: Vec<(HeaderName, HeaderValue)>,
+    pub(super) underscored: Vec<(HeaderName, HeaderValue)>,
 }
 
 pub(super) type MaybeSetAside = Option<Box<SetAside>>;
@@ -128,8 +128,9 @@ fn give_back(
         hooks.something_dropped(hints::of_dropped_upgrade());
     }
     if checked.head.has_underscores() {
-        let is_dropped =
-            |name: &HeaderName| !name.as_str().contains('_') && !route.named_headers.contains(name) && imitates(name, live, arrival);
+        let is_dropped = |name: &HeaderName| {
+            !name.as_str().contains('_') && !route.named_headers.contains(name) && imitates(name, live, checked.head.host(), arrival)
+        };
         if let Some((name, _)) = head_checks::take_underscored(&mut parts.headers, |name, _, _| is_dropped(name)).first() {
             hooks.something_dropped(hints::of_dropped_header(name, true, route));
         }
@@ -143,7 +144,7 @@ fn give_back(
     let is_kept = route.underscores_at(listener) == UnderscoreRule::Keep;
     let mut first_dropped = None;
     for (name, value) in std::mem::take(&mut aside.underscored) {
-        let imitates = imitates(&name, live, arrival);
+        let imitates = imitates(&name, live, checked.head.host(), arrival);
         if is_kept && !imitates {
             parts.headers.append(name, value);
         } else {
@@ -157,9 +158,10 @@ fn give_back(
 }
 
 /// Whether this header, with its underscores read as hyphens as an endpoint may do, is one that shoal sets, removes or bases a decision on.
-fn imitates(name: &HeaderName, live: &LiveRoute, arrival: &Arrival<'_, '_>) -> bool {
+fn imitates(name: &HeaderName, live: &LiveRoute, host: &str, arrival: &Arrival<'_, '_>) -> bool {
     let hyphened = head_checks::hyphened(name);
     head_checks::is_reserved(&hyphened)
         || HeaderName::try_from(&hyphened).is_ok_and(|other| live.route.named_headers.contains(&other))
-        || routes_of(arrival).is_some_and(|routes| routes.decides_by(&hyphened))
+        || routes_of(arrival).is_some_and(|routes| routes.decides_by(&hyphened, host))
+        || live.is_mcp && hyphened.starts_with("mcp-")
 }

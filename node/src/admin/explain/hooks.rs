@@ -14,6 +14,7 @@ use actors::{
 use cluster::bans::subject_text;
 use config::{Expression, Importance, LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable, ServiceName};
 use data_plane::{
+    cache::key::KeyWriter,
     live::{
         auth::LoginAttempt,
         bans::{BanCaller, Bans, FoundBan},
@@ -160,6 +161,7 @@ impl AdmitHooks for ExplainHooks<'_> {
 
     fn find_ban(&mut self, caller: BanCaller<'_>) -> Option<FoundBan> {
         let found = self.context.bans?.find(&self.context.snapshot.reporting.bans, caller, self.now)?;
+        self.trace.rules.retain(|rule| rule.key != "ban" || rule.text != found.name());
         self.trace.rules.push(ExplainedRule {
             key: "ban".into(),
             text: found.name().into(),
@@ -235,6 +237,15 @@ impl AdmitHooks for ExplainHooks<'_> {
             result: word,
             reason: result.err().map(str::to_string),
         });
+    }
+
+    fn time_for_health(&self) -> Option<Instant> {
+        // Without a running node, no name has been resolved.
+        self.context.cache.and(Some(self.now))
+    }
+
+    fn cookie_secret(&self) -> Option<KeyWriter> {
+        Some(self.context.cache?.secret.load().cookie_writer())
     }
 
     fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict {

@@ -214,7 +214,11 @@ impl Comparison<'_> {
     fn open_questions(&self) -> Vec<OpenQuestion> {
         let mut open: Vec<_> = self.caller_address().into_iter().collect();
         if let Some(route) = &self.after.steps.route {
-            open.extend([self.caller(route), self.cookie(route), self.body(route)].into_iter().flatten());
+            open.extend(
+                [self.caller(route), self.cookie(route), self.body(route), self.operation(route), self.underscored(route)]
+                    .into_iter()
+                    .flatten(),
+            );
             open.extend(self.conditions(route));
             open.extend(self.processors(route));
             open.extend(self.limits(route));
@@ -288,6 +292,23 @@ impl Comparison<'_> {
             && route.providers.iter().any(|provider| provider.cookie.is_some())
             && [header::ORIGIN, header::COOKIE].iter().all(|name| self.request.headers.contains(name));
         is_open.then(|| OpenQuestion(format!("`cors` of route `{}` changes from which pages a cookie counts", route.id), &[401]))
+    }
+
+    fn operation(&self, route: &Route) -> Option<OpenQuestion> {
+        fn listed(route: &Route) -> Option<&config::BodyOperations> {
+            route.body_operations().filter(|operations| !operations.routes.is_empty())
+        }
+        let old = self.before.steps.route.as_deref().and_then(listed);
+        let why = || format!("route `{}` has other operations for them, and bodies are not kept", route.id);
+        (old != listed(route) && !is_refused(self.after)).then(|| OpenQuestion(why(), &[400, 403, 404, 415]))
+    }
+
+    fn underscored(&self, route: &Route) -> Option<OpenQuestion> {
+        let (Outcome::Forward { .. }, Outcome::Forward { .. }) = (&self.before.outcome, &self.after.outcome) else { return None };
+        let (before, after) = (&self.before.steps.underscored, &self.after.steps.underscored);
+        let dropped = before.iter().find(|name| !after.contains(name)).map(|name| (name, "drops"));
+        let (name, what) = dropped.or_else(|| Some((after.iter().find(|name| !before.contains(name))?, "passes on")))?;
+        Some(OpenQuestion(format!("route `{}` now {what} their header `{name}`", route.id), &[]))
     }
 
     fn body(&self, route: &Route) -> Option<OpenQuestion> {

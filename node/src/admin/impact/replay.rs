@@ -96,6 +96,8 @@ pub(super) struct ReplaySteps {
     pub(super) open_conditions: Vec<(Arc<Expression>, String)>,
     /// The CEL condition that has refused the replayed request, with the error if the condition could not be evaluated.
     pub(super) refusing_condition: Option<(Arc<Expression>, Option<String>)>,
+    /// The headers with an underscore in their name that the route lets pass.
+    pub(super) underscored: Vec<HeaderName>,
     /// The limits that count the request.
     pub(super) limits: Vec<LimitName>,
 }
@@ -130,6 +132,7 @@ impl<'a> Replayer<'a> {
         let has_body = request.declared_length != Some(0) && request.shape.get() != Some(&BodyShape::Empty);
         let is_known = |parameter: &ApiParameter| !hides(request, parameter);
         let checks = admission.as_ref().ok().and_then(|it| foresee_checks(it, (&parts, has_body), &hooks.request_id, &is_known));
+        hooks.steps.underscored = parts.headers.keys().filter(|name| name.as_str().contains('_')).cloned().collect();
         Some(Replay { outcome: Outcome::of(admission), steps: hooks.steps, checks })
     }
 

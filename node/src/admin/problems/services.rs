@@ -46,6 +46,14 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, tallies: &Tallies, found:
         if let Some(cause) = live.credentials.as_ref().and_then(|credentials| credentials.failure()) {
             found.add(ProblemKind::CredentialsFailing, &live.service.name, cause);
         }
+        if let Some(refusals) = live.outcomes.refused_credentials.problem(now) {
+            let help = "see whether its `credentials` are valid and their account is paid";
+            let cause = format_args!("it has answered {} requests in a row with {}; {help}", refusals.count, refusals.status);
+            found.add(ProblemKind::CredentialsRefused, &live.service.name, cause);
+        } else if let Some(failures) = live.outcomes.failovers.problem(now) {
+            let cause = format_args!("{} requests in a row, the last with {}", failures.count, failures.status);
+            found.add(ProblemKind::FailingOver, &live.service.name, cause);
+        }
         if let Some(cause) = live.methods.as_ref().and_then(|methods| methods.reflected()?.failure()) {
             found.add(ProblemKind::MethodsUnknown, &live.service.name, cause);
         }

@@ -386,3 +386,16 @@ async fn answers_are_counted_by_route_whether_shoal_or_the_endpoint_made_them() 
     });
     assert_eq!(json!(answer_counts(&node.snapshot.load(), &node.telemetry)), expected);
 }
+
+#[tokio::test]
+async fn other_operations_and_a_header_that_is_newly_dropped_cannot_be_judged() {
+    let shop = Shop::start().await;
+    shop.apply(&[(ITEMS, &format!("{ITEMS}\ntransparent = true"))]).await;
+    assert_eq!(shop.get("/items/1", "x_shop: 1\r\n").await, 200);
+    for (keys, why) in
+        [("", "now drops their header `x_shop`"), ("transparent = true\nmcp = true\noperations.a = {}", "has other operations")]
+    {
+        let report = shop.judge(&[(ITEMS, &format!("{ITEMS}\n{keys}"))]).text();
+        assert!(report.contains(why), "{report}");
+    }
+}

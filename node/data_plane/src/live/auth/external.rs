@@ -2,7 +2,7 @@
 //!
 //! One module for each protocol builds the check request and interprets the response. [`http_check`] implements the HTTP checks of nginx,
 //! Traefik and Envoy, in which the status decides. [`grpc_check`] implements Envoy's gRPC check, and [`opa_check`] that of Open Policy
-//! Agent. [`connections`] keeps connections to the service open. The service is on the same network, so it is never called through a proxy.
+//! Agent. [`connections`] sends the checks. The service is on the same network, so it is never called through a proxy.
 
 mod connections;
 mod grpc_check;
@@ -17,26 +17,25 @@ use super::AuthSetupError;
 use crate::{
     outbound::{
         http_client::{HttpClientError, parse_url},
-        upstream::OutageHistory,
+        upstream::{OutageHistory, PrivateConnections, Upstream, Upstreams},
     },
     protocol::tls::UpstreamTls,
     telemetry::log,
-    world::resolve::NameServers,
+    world::address_guard::ConnectingPart,
 };
 use actors::credentials::identity::Identity;
 use bytes::Bytes;
 use cluster::{World, lock};
 use config::{EndpointProtocol, ExternalAuthPolicy, ExternalAuthProtocol, ProviderName};
-use connections::ServiceConnections;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use std::{
     collections::HashMap,
     net::IpAddr,
     sync::{
-        Arc, Mutex, Once,
+        Arc, Mutex, Once, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::SystemTime,
+    time::{Instant, SystemTime},
 };
 
 /// The status that redirects a browser to a login page when the external authorization service answers 401.
@@ -53,7 +52,7 @@ pub struct ExternalAuth {
     policy: Arc<ExternalAuthPolicy>,
     /// The path and query of the authorization service's URL.
     path: String,
-    connections: ServiceConnections,
+    upstream: Arc<Upstream>,
     /// Whether the service failed to decide about the last request. Checked without a lock.
     is_failing: AtomicBool,
     outages: Mutex<OutageHistory>,
@@ -75,6 +74,8 @@ pub(crate) struct ExternalAuthRequest<'a> {
     pub(crate) host: &'a str,
     pub(crate) path_and_query: &'a str,
     pub(crate) client_ip: IpAddr,
+    /// The connections that this caller has authenticated, as with NTLM.
+    pub(crate) private: &'a OnceLock<Arc<PrivateConnections>>,
     pub(crate) request_id: &'a str,
     pub(crate) is_h1: bool,
     pub(crate) received: SystemTime,
@@ -144,7 +145,7 @@ impl ExternalAuth {
     pub(crate) fn prepare(
         provider: &ProviderName,
         policy: &Arc<ExternalAuthPolicy>,
-        name_servers: NameServers,
+        (upstreams, now): (&Upstreams, Instant),
         load_tls: impl FnOnce(EndpointProtocol) -> Result<UpstreamTls, AuthSetupError>,
     ) -> Result<Self, AuthSetupError> {
         let (address, path) = parse_url(&policy.url).map_err(|why| AuthSetupError::Content { file: None, why })?;
@@ -153,40 +154,41 @@ impl ExternalAuth {
             ExternalAuthProtocol::Grpc => EndpointProtocol::H2,
         };
         let tls = address.tls.then(|| load_tls(protocol)).transpose()?;
+        let target = address.endpoint(protocol, upstreams.name_servers.for_part(ConnectingPart::Provider(provider.clone())));
         Ok(Self {
             provider: provider.clone(),
             policy: policy.clone(),
             path,
-            connections: ServiceConnections::new(address.endpoint(protocol, name_servers), tls),
+            upstream: upstreams.without_service(&format!("[auth.{provider}]"), target, tls, connections::POOL, now),
             is_failing: AtomicBool::new(false),
             outages: Mutex::default(),
             has_logged_undefined: Once::new(),
         })
     }
 
-    pub(crate) async fn ask(&self, world: &dyn World, asked: &ExternalAuthRequest<'_>) -> Result<ExternalAccept, ExternalRefusal> {
+    pub(crate) async fn ask(&self, world: &Arc<dyn World>, asked: &ExternalAuthRequest<'_>) -> Result<ExternalAccept, ExternalRefusal> {
         let judged = match tokio::time::timeout(self.policy.timeout, self.exchange(world, asked)).await {
             Ok(judged) => judged,
             Err(_elapsed) => {
-                self.connections.forget_shared();
+                self.upstream.forget_shared();
                 Err(HttpClientError::TimedOut.to_string())
             }
         };
-        self.record(judged.as_ref().err(), world);
+        self.record(judged.as_ref().err(), &**world);
         match judged {
             Ok(decided) => decided.map_err(ExternalRefusal::Refused),
             Err(_) => Err(ExternalRefusal::Unavailable),
         }
     }
 
-    async fn exchange(&self, world: &dyn World, asked: &ExternalAuthRequest<'_>) -> Judgement {
+    async fn exchange(&self, world: &Arc<dyn World>, asked: &ExternalAuthRequest<'_>) -> Judgement {
         let request = match self.policy.protocol {
             ExternalAuthProtocol::Http => http_check::request(&self.policy, &self.path, asked),
             ExternalAuthProtocol::EnvoyHttp => http_check::envoy_request(&self.policy, &self.path, asked)?,
             ExternalAuthProtocol::Opa => opa_check::request(&self.policy, &self.path, asked),
             ExternalAuthProtocol::Grpc => grpc_check::request(&self.policy, asked),
         };
-        let answer = self.connections.send(world, request).await.map_err(|error| error.to_string())?;
+        let answer = connections::send(&self.upstream, &request, asked, world).await.map_err(|error| error.to_string())?;
         match self.policy.protocol {
             ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp => http_check::judge(&self.policy, asked, answer),
             ExternalAuthProtocol::Opa => opa_check::judge(asked, &answer, || self.log_undefined()),
@@ -210,7 +212,7 @@ impl ExternalAuth {
         self.is_failing.store(failure.is_some(), Relaxed);
         let mut outages = lock(&self.outages);
         let provider = &self.provider;
-        let service = self.connections.service_name();
+        let service = self.upstream.target.endpoint_name();
         match failure {
             Some(why) if outages.record_failure(why.as_str().into(), world.now()) => {
                 log::write_line(format_args!("auth: {provider}: {service} does not decide about callers, so they get 503: {why}"));

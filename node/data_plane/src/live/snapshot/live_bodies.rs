@@ -31,7 +31,8 @@ impl LiveBodies {
     pub(super) fn prepare(route: &Route, metrics: &Arc<Metrics>) -> Option<Self> {
         let request = &route.request.body;
         let response = &route.response.body;
-        let is_checked = route.validate.is_some() || route.operations.is_some() || route.operation.is_some();
+        let is_checked =
+            route.validate.is_some() || route.operations.is_some() || route.operation.is_some() || route.service_document().is_some();
         (matches!(route.action, RouteAction::Forward(_)) && (is_checked || !request.is_empty() || !response.is_empty())).then(|| Self {
             tag_suffix: (!response.is_empty()).then(|| entity_tags::suffix(response)),
             is_response_personal: response.iter().any(|step| match step {

@@ -1,7 +1,7 @@
 //! Derives part of the cache key from the settings of a route with `cache`, so that a configuration change invalidates only the cached
 //! responses that it affects.
 
-use super::{LiveAction, LiveProvider, LiveRoute, LiveService};
+use super::{LiveProvider, LiveRoute, LiveService};
 use crate::{
     cache::{
         key::{CacheKey, KeyWriter},
@@ -44,7 +44,7 @@ impl LiveCache {
         metrics: &Arc<Metrics>,
         now: Instant,
     ) -> Option<Self> {
-        let (policy, LiveAction::Forward(forward)) = (live.route.cache.clone()?, &live.action) else { return None };
+        let policy = if live.sides().is_empty() { None } else { live.route.cache.clone() }?;
         let route = route_hash(&live.route, &live.providers);
         let with_service = |service| KeyWriter::without_secret().add(route.to_le_bytes()).add(service_hash(service).to_le_bytes()).finish();
         let mut tags = Vec::from([&live.route.id, live.route.id_without_operation(), &base.id].map(|id| Tag::route(id.as_str())));
@@ -56,7 +56,7 @@ impl LiveCache {
             metrics: RouteCacheMetrics::new(metrics, live.route.id.as_str()),
             trial: AtomicU64::new(0),
             route,
-            services: forward.split.iter().map(|to| (to.service.service.name.clone(), with_service(&to.service))).collect(),
+            services: live.sides().iter().map(|to| (to.service.service.name.clone(), with_service(&to.service))).collect(),
         })
     }
 

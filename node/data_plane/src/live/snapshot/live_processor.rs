@@ -1,6 +1,6 @@
 //! The runtime state of an external processor, which inspects requests and may refuse or change them: its service and its counters.
 
-use super::{LiveAction, LiveRoute, RouteService, RouteSetup};
+use super::{LiveDestination, LiveRoute, RouteSetup};
 use crate::telemetry::{
     metrics::{Counter, PROCESSOR_RESULTS},
     rule_notes::ProcessorResult,
@@ -20,9 +20,8 @@ impl LiveProcessor {
         Self { config: config.clone(), route: LiveRoute::prepare(route, setup), results }
     }
 
-    pub(crate) fn service(&self) -> &RouteService {
-        let LiveAction::Forward(forward) = &self.route.action else { unreachable!("a processor has a service") };
-        &forward.split[0]
+    pub(crate) fn service(&self) -> &LiveDestination {
+        &self.route.sides()[0]
     }
 
     pub(crate) fn count(&self, result: ProcessorResult) {

@@ -1,6 +1,6 @@
 //! A message queue of the active configuration, with the service and the limits of its deliveries.
 
-use super::{LiveAction, LiveRoute, RouteService};
+use super::{LiveDestination, LiveRoute};
 use config::QueueConfig;
 use std::sync::Arc;
 
@@ -12,10 +12,7 @@ pub struct LiveQueue {
 }
 
 impl LiveQueue {
-    pub(crate) fn service(&self) -> &RouteService {
-        match &self.route.action {
-            LiveAction::Forward(forward) => &forward.split[0],
-            LiveAction::Redirect(_) | LiveAction::Respond(_) | LiveAction::Files => unreachable!("deliveries are forwarded"),
-        }
+    pub(crate) fn service(&self) -> &LiveDestination {
+        &self.route.sides()[0]
     }
 }

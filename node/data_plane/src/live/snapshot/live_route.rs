@@ -1,7 +1,7 @@
 //! A route of the active configuration, with direct references to its services, limits, authentication providers and metrics.
 
 use super::{
-    LiveBodies, LiveCache, LiveFallback, LiveMirror, LiveMirrors, LiveProvider, LiveService, ServicesByName, SharedState,
+    LiveBodies, LiveCache, LiveDestination, LiveMirror, LiveMirrors, LiveProvider, ServicesByName, SharedState,
     credential_places::CredentialPlaces,
 };
 use crate::{
@@ -10,10 +10,10 @@ use crate::{
     protocol::field_values::{quoted_string, seconds_rounded_up},
     telemetry::metrics::{RouteCostMetrics, RouteMetrics},
 };
-use actors::{limiter::LimitPolicy, overload::RouteLoad};
+use actors::limiter::LimitPolicy;
 use config::{
-    AuthRule, BalancePolicy, ColdSort as _, DirectResponse, KeyPart, LimitMode, LinkRewrite, RedirectAction, ReportedCost, Route,
-    RouteAction, RouteId, SplitShare,
+    AuthRule, BalancePolicy, ColdSort as _, CostSource, DirectResponse, Fallback, KeyPart, LimitMode, LinkRewrite, RedirectAction,
+    ReportedCost, Route, RouteAction, RouteId,
 };
 use http::HeaderValue;
 use std::{
@@ -45,8 +45,8 @@ pub struct LiveRoute {
     pub(crate) bodies: Option<Arc<LiveBodies>>,
     pub(crate) cost: Option<Arc<LiveCost>>,
     pub mirrors: Option<Arc<LiveMirrors>>,
-    /// The route's fallbacks, in the order in which they are tried. `None` if there are none.
-    pub(crate) fallbacks: Option<Arc<Vec<LiveFallback>>>,
+    /// The next fallback, whose route has the one after it.
+    pub(crate) fallback: Option<Arc<LiveFallback>>,
     pub metrics: RouteMetrics,
     pub loop_marks: LoopMarks,
     /// Whether the route changes links, cookies or the bodies of errors in its endpoints' responses.
@@ -59,12 +59,26 @@ pub struct LiveRoute {
     /// Whether the request body selects the API operation, because the route has `operations_by` or `mcp`.
     pub(crate) has_body_operations: bool,
     pub(crate) is_mcp: bool,
+    /// Whether this is the route as one of its fallbacks serves it.
+    pub(crate) is_fallback: bool,
+    /// Whether there is more to decide than that the route's only service gets the request.
+    pub(crate) has_choice: bool,
+    /// Whether a request may be sent in more than one form: to a fallback, or without asking a model for its usage.
+    pub(crate) may_send_again: bool,
+    /// Whether the route has `operations_by` or `mcp`, or is one of their operations.
+    pub(crate) may_list_operations: bool,
     /// Whether external processors or the route's edits may read the bodies of its responses.
     pub(crate) reads_responses: bool,
     /// Whether the caller's original headers are kept, because request handling reads them after the route may have changed them.
     pub(crate) keeps_sent_headers: bool,
     /// Whether the route's responses may be specific to one caller.
     pub(crate) has_private_responses: bool,
+}
+
+pub struct LiveFallback {
+    pub config: Fallback,
+    /// The route with the fallback's service and edits. It counts as the route itself in metrics and limits.
+    pub route: Arc<LiveRoute>,
 }
 
 #[derive(Clone)]
@@ -93,22 +107,8 @@ pub enum LiveAction {
 
 #[derive(Clone)]
 pub struct LiveForward {
-    pub split: Vec<RouteService>,
+    pub split: Vec<LiveDestination>,
     pub sticky: Option<Arc<KeyPart>>,
-}
-
-/// One of the services of a route.
-#[derive(Clone)]
-pub struct RouteService {
-    /// The sum of the weights of the route's services up to and including this one. A number selects the first service whose sum exceeds
-    /// it.
-    pub upto: u64,
-    pub service: Arc<LiveService>,
-    /// The load that the route's requests put on this service.
-    pub(crate) load: Arc<RouteLoad>,
-    /// The settings for this service's share of a traffic split, such as its own header edits. Only the backends of a Kubernetes object can
-    /// have them.
-    pub(crate) share: Option<Arc<SplitShare>>,
 }
 
 /// What [`LiveRoute::prepare`] needs in addition to the route.
@@ -166,7 +166,16 @@ impl LiveRoute {
         if Arc::ptr_eq(&original.route, copy) && original.has_current(services) {
             return original.clone();
         }
-        let mut live = Self { route: copy.clone(), ..Self::clone(original) };
+        let fallbacks: Vec<_> = original.fallbacks().zip(copy.fallbacks()).collect();
+        let fallback = fallbacks.into_iter().rfold(None, |fallback, (own, config)| {
+            let route = Self { fallback, ..own.route.with_current(&Arc::new(copy.for_fallback(config)), services) };
+            Some(Arc::new(LiveFallback { config: config.clone(), route: Arc::new(route) }))
+        });
+        Arc::new(Self { fallback, ..original.with_current(copy, services) })
+    }
+
+    fn with_current(&self, copy: &Arc<Route>, services: &ServicesByName) -> Self {
+        let mut live = Self { route: copy.clone(), ..self.clone() };
         if let LiveAction::Forward(forward) = &mut live.action {
             for to in &mut forward.split {
                 to.service = services[&to.service.service.name].clone();
@@ -183,42 +192,63 @@ impl LiveRoute {
         for (operation, copy) in live.operations.iter_mut().zip(operations) {
             *operation = Self::take_over(operation, copy, services);
         }
-        if let Some(fallbacks) = &mut live.fallbacks {
-            for (own, fallback) in Arc::make_mut(fallbacks).iter_mut().zip(copy.fallbacks()) {
-                own.route = Self::take_over(&own.route, &Arc::new(copy.for_fallback(fallback)), services);
-            }
-        }
-        Arc::new(live)
+        live
     }
 
     fn has_current(&self, services: &ServicesByName) -> bool {
-        let split = if let LiveAction::Forward(forward) = &self.action { &forward.split[..] } else { &[] };
-        split.iter().all(|to| Arc::ptr_eq(&to.service, &services[&to.service.service.name]))
-            && self.versions.iter().chain(&self.operations).all(|inner| inner.has_current(services))
-            && self.fallbacks().iter().all(|fallback| fallback.route.has_current(services))
+        let mut inner = self.versions.iter().chain(&self.operations).chain(self.fallback.as_ref().map(|fallback| &fallback.route));
+        self.sides().iter().all(|to| Arc::ptr_eq(&to.service, &services[&to.service.service.name]))
+            && inner.all(|inner| inner.has_current(services))
     }
 
-    pub fn fallbacks(&self) -> &[LiveFallback] {
-        self.fallbacks.as_deref().map_or(&[], Vec::as_slice)
+    /// Returns the route's service, or the sides of its split. Empty if the route does not forward.
+    #[inline]
+    pub fn sides(&self) -> &[LiveDestination] {
+        if let LiveAction::Forward(forward) = &self.action { &forward.split } else { &[] }
     }
 
-    /// Adds the route's fallbacks. Each is this route with another service, and counts as this route in metrics and limits.
-    fn with_fallbacks(mut self, setup: &RouteSetup<'_>) -> Self {
-        let fallbacks = self.route.fallbacks().iter().map(|fallback| {
-            let route = Arc::new(self.route.for_fallback(fallback));
-            let bodies = LiveBodies::prepare(&route, setup.shared.metrics).map(Arc::new);
+    /// Returns the fallbacks in the order in which they are tried.
+    pub fn fallbacks(&self) -> impl Iterator<Item = &LiveFallback> {
+        std::iter::successors(self.fallback.as_deref(), |fallback| fallback.route.fallback.as_deref())
+    }
+
+    /// Whether the route's cost is the tokens that a language model reports.
+    pub(crate) fn counts_tokens(&self) -> bool {
+        self.route.reported_cost.as_ref().is_some_and(|cost| matches!(&cost.source, CostSource::Json(fields) if fields.api.is_some()))
+    }
+
+    fn with_fallbacks(self, setup: &RouteSetup<'_>) -> Self {
+        let fallback = self.route.fallbacks().iter().rfold(None, |fallback, config| {
+            let route = Arc::new(self.route.for_fallback(config));
             let live = Self {
-                action: LiveAction::prepare(&route, setup.services),
-                adapts_responses: true,
-                keeps_sent_headers: bodies.is_some(),
+                action: LiveAction::prepare(&route, fallback.is_some(), setup.services),
+                bodies: LiveBodies::prepare(&route, setup.shared.metrics).map(Arc::new),
                 operations: Box::default(),
-                bodies,
+                mirrors: None,
+                is_fallback: true,
+                fallback,
                 route,
                 ..self.clone()
             };
-            LiveFallback::new(live, fallback.after_timeout, setup.shared.metrics)
+            Some(Arc::new(LiveFallback { config: config.clone(), route: Arc::new(live.with_flags()) }))
         });
-        self.fallbacks = Some(fallbacks.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(Arc::new);
+        Self { fallback, ..self }
+    }
+
+    /// Sets the flags that depend on the route's services or on its edits of requests.
+    fn with_flags(mut self) -> Self {
+        let route = &self.route;
+        let translates = route.sides().any(|service| service.grpc.is_some());
+        let reads_headers = translates || route.enqueue.is_some() || route.files.is_some() || self.bodies.is_some();
+        self.keeps_sent_headers =
+            reads_headers && (self.reads_responses || route.request.keep.is_some() || !route.request.headers.remove.is_empty());
+        self.adapts_responses = route.response.links.is_some_and(|links| links != LinkRewrite::Keep)
+            || route.response.cookies.is_some()
+            || route.errors.is_some()
+            || route.object_rules().is_some_and(|rules| rules.error_service.is_some())
+            || route.sides().any(|service| matches!(service.balance, BalancePolicy::Cookie { .. }));
+        self.has_choice = self.sides().len() > 1 || !route.fallbacks().is_empty() || self.is_fallback || self.may_list_operations;
+        self.may_send_again = !route.fallbacks().is_empty() || self.is_fallback || self.counts_tokens();
         self
     }
 
@@ -263,7 +293,7 @@ impl LiveRoute {
     /// Prepares a route without its cache, its mirrors, and the routes for its API versions and operations.
     fn alone(route: &Arc<Route>, setup: &RouteSetup<'_>) -> Self {
         let RouteSetup { services, providers, node, shared, .. } = *setup;
-        let action = LiveAction::prepare(route, services);
+        let action = LiveAction::prepare(route, !route.fallbacks().is_empty(), services);
         let (concurrent_limits, limits): (Vec<_>, Vec<_>) = route
             .limits
             .iter()
@@ -288,16 +318,9 @@ impl LiveRoute {
             let written_at = |live: &LiveProvider| route.providers.iter().position(|provider| provider.name == live.provider.name);
             own.cold_sort_by_key(|live| (matches!(live.method, LiveAuthMethod::External(_)), written_at(live)));
         }
-        let has_cookie = |to: &RouteService| matches!(to.service.service.balance, BalancePolicy::Cookie { .. });
-        let sets_cookie = matches!(&action, LiveAction::Forward(forward) if forward.split.iter().any(has_cookie));
         let bodies = LiveBodies::prepare(route, shared.metrics).map(Arc::new);
         let reads_responses = !route.processors().is_empty() || bodies.as_ref().is_some_and(|bodies| bodies.tag_suffix.is_some());
-        let translates =
-            matches!(&action, LiveAction::Forward(forward) if forward.split.iter().any(|to| to.service.service.grpc.is_some()));
-        let reads_headers = translates || route.enqueue.is_some() || route.files.is_some() || bodies.is_some();
         Self {
-            keeps_sent_headers: reads_headers
-                && (reads_responses || route.request.keep.is_some() || !route.request.headers.remove.is_empty()),
             has_private_responses: !own.is_empty() || bodies.as_ref().is_some_and(|bodies| bodies.is_response_personal),
             reads_responses,
             route: route.clone(),
@@ -314,22 +337,24 @@ impl LiveRoute {
             bodies,
             cost,
             mirrors: None,
-            fallbacks: None,
+            fallback: None,
+            is_fallback: false,
+            may_list_operations: route.body_operations().is_some() || route.body_operation().is_some(),
             has_body_operations: route.body_operations().is_some(),
             is_mcp: route.is_mcp(),
             metrics: setup.metrics(route),
             loop_marks: LoopMarks::new(node, &route.id),
-            adapts_responses: route.response.links.is_some_and(|links| links != LinkRewrite::Keep)
-                || route.response.cookies.is_some()
-                || route.errors.is_some()
-                || route.object_rules().is_some_and(|rules| rules.error_service.is_some())
-                || sets_cookie,
             names_added_header: names_added_header(route),
             has_processors: !route.processors().is_empty(),
             has_expressions: !route.conditions().is_empty()
                 || route.limits.iter().any(|limit| limit.when.is_some())
                 || route.computed_values().next().is_some(),
+            keeps_sent_headers: false,
+            adapts_responses: false,
+            has_choice: false,
+            may_send_again: false,
         }
+        .with_flags()
     }
 }
 
@@ -366,42 +391,13 @@ pub(crate) fn limit_policies<'a>(limits: impl Iterator<Item = &'a LiveLimit>) ->
 }
 
 impl LiveAction {
-    fn prepare(route: &Route, services: &ServicesByName) -> Self {
+    fn prepare(route: &Route, has_fallback: bool, services: &ServicesByName) -> Self {
         match &route.action {
             RouteAction::Redirect(redirect) => Self::Redirect(redirect.clone()),
             RouteAction::Respond(respond) => Self::Respond(respond.clone()),
             RouteAction::Files => Self::Files,
             RouteAction::Forward(forward) => {
-                let mut total = 0;
-                let mut split = Vec::with_capacity(forward.split.len());
-                for (position, (service, weight)) in forward.split.iter().enumerate() {
-                    total += u64::from(*weight);
-                    let service = services[&service.name].clone();
-                    let share = route.object_rules().and_then(|rules| rules.shares.get(position)).cloned();
-                    split.push(RouteService {
-                        upto: total,
-                        load: service.load.route(route.id_without_operation().as_str()),
-                        service,
-                        share,
-                    });
-                }
-                Self::Forward(LiveForward { split, sticky: forward.sticky.clone() })
-            }
-        }
-    }
-}
-
-impl LiveForward {
-    /// Chooses a service by weight. `number` is random, or a hash of the caller's sticky key.
-    pub(crate) fn choose_service(&self, number: u64) -> &RouteService {
-        match self.split.as_slice() {
-            [only] => only,
-            split => {
-                let total = split.last().map_or(1, |last| last.upto);
-                // Multiply and shift distribute as evenly as a remainder, and need no division.
-                let point = ((u128::from(number) * u128::from(total)) >> 64) as u64;
-                let index = split.partition_point(|one| one.upto <= point);
-                &split[index.min(split.len() - 1)]
+                Self::Forward(LiveForward { split: LiveDestination::sides(route, has_fallback, services), sticky: forward.sticky.clone() })
             }
         }
     }

@@ -5,7 +5,7 @@ use super::{
     files_read::{FileLog, FilesRead},
 };
 use crate::{
-    live::{grpc_methods::GrpcMethods, start_error::StartError},
+    live::{grpc_methods::GrpcMethods, service_outcomes::ServiceOutcomes, start_error::StartError},
     outbound::{
         upstream::{EndpointProber, Upstream, Upstreams},
         upstream_credentials::ServiceCredentials,
@@ -19,7 +19,8 @@ use crate::{
 use actors::{
     overload::ServiceLoad,
     service::{
-        Balancer, BalancerTarget, Breaker, EndpointRank, EndpointSet, RetryBudget, ServiceEndpoint, ServiceState,
+        Balancer, BalancerTarget, Breaker, EndpointRank, EndpointSet, RetryBudget, ServiceEndpoint, ServiceState, TriedEndpoints,
+        choice::Affinity,
         endpoint_list::{EndpointList, LocatedEndpoint},
     },
 };
@@ -52,6 +53,7 @@ pub struct LiveService {
     pub(crate) budget: Arc<RetryBudget>,
     /// The load of the service, which says whether it is overloaded. All revisions share it.
     pub load: Arc<ServiceLoad>,
+    pub outcomes: ServiceOutcomes,
     pub metrics: ServiceMetrics,
     /// The metrics of overload protection. `None` without `overload`.
     pub overload_metrics: Option<OverloadMetrics>,
@@ -143,6 +145,7 @@ impl LiveService {
             methods,
             state,
             budget,
+            outcomes: before.map(|before| before.outcomes.for_next_revision()).unwrap_or_default(),
             load: before.map_or_else(|| ServiceLoad::new(service.name.as_str()), |before| before.load.clone()),
             overload_metrics: service.overload.map(|policy| OverloadMetrics::new(shared.metrics, service.name.as_str(), policy.mode)),
             metrics: ServiceMetrics::new(shared.metrics, service.name.as_str()),
@@ -218,6 +221,18 @@ impl Endpoints {
         }
         let ids = located.iter().map(|located| endpoint_id(&located.name())).collect();
         Self { located, upstreams: made, balancer: Arc::new(balancer), ids }
+    }
+
+    /// Returns the endpoint to which a request is bound, or else what `balance` picks.
+    pub fn for_affinity(
+        &self,
+        affinity: Affinity,
+        tried: TriedEndpoints,
+        now: Instant,
+        balance: impl FnOnce() -> Option<usize>,
+    ) -> Option<usize> {
+        let is_unreachable = |upstream: &Upstream| !upstream.load.is_eligible(now) && upstream.outage.last_failure(now).is_some();
+        affinity.endpoint(&self.ids, tried, |at| self.balancer.is_draining(at) || is_unreachable(&self.upstreams[at]), balance)
     }
 
     fn endpoint_set(&self, service: &Arc<ServiceConfig>, world: &Arc<dyn World>) -> EndpointSet {

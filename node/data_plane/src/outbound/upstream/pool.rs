@@ -18,7 +18,7 @@ use crate::protocol::{http2::WindowBudget, tls::UpstreamTls};
 use actors::service::EndpointState;
 use arc_swap::ArcSwapOption;
 use cluster::{BoxStream, World, lock, per_worker::LazyPerWorker, planted};
-use config::{EndpointProtocol, PoolPolicy, ServiceConfig};
+use config::{EndpointProtocol, PoolPolicy, ServiceName};
 use std::{
     pin::pin,
     sync::{
@@ -129,16 +129,15 @@ impl Upstream {
     pub(super) fn new(
         target: ConnectTarget,
         tls: Option<Arc<UpstreamTls>>,
-        service: &ServiceConfig,
+        (service, policy): (&ServiceName, PoolPolicy),
         load: Arc<EndpointState>,
         node: &Upstreams,
     ) -> Self {
-        let policy = service.pool;
         let bounds = PoolBounds::default();
         bounds.set(&policy);
         Self {
-            outage: Outage::new(&target.endpoint_name(), &service.name, node.events.clone()),
-            first_use: FirstUse::new(&service.name, &node.used),
+            outage: Outage::new(&target.endpoint_name(), service, node.events.clone()),
+            first_use: FirstUse::new(service, &node.used),
             suspects: node.suspects.clone(),
             target,
             tls: ArcSwapOption::new(tls),
@@ -179,6 +178,11 @@ impl Upstream {
         for pooled in lock(&self.h2_connections).iter() {
             pooled.connection.suspect();
         }
+    }
+
+    /// Makes the next request open a new HTTP/2 connection. Requests in flight continue.
+    pub(crate) fn forget_shared(&self) {
+        lock(&self.h2_connections).clear();
     }
 
     pub(super) fn current_tick(&self) -> u32 {

@@ -50,14 +50,16 @@ impl PrivateConnections {
         !lock(&self.0).is_empty()
     }
 
+    /// Whether an idle connection of this caller leads to one of `upstreams`.
+    pub(crate) fn lead_to(&self, upstreams: &[Arc<Upstream>], client_ip: IpAddr) -> bool {
+        lock(&self.0).iter().any(|connection| endpoint_of(connection, upstreams, client_ip).is_some())
+    }
+
     /// Takes an idle upstream connection that is pinned to this caller, as with NTLM, and leads to one of `upstreams`. Also returns its
     /// index in `upstreams`.
     #[cold]
     pub(crate) fn take(&self, upstreams: &[Arc<Upstream>], client_ip: IpAddr) -> Option<(usize, Box<UpstreamH1>)> {
-        let endpoint_of = |connection: &UpstreamH1| {
-            let owner = connection.owner.as_ref().filter(|owner| owner.client_ip == client_ip)?;
-            upstreams.iter().position(|upstream| Arc::as_ptr(upstream) == owner.upstream.as_ptr())
-        };
+        let endpoint_of = |connection: &UpstreamH1| endpoint_of(connection, upstreams, client_ip);
         let mut idle = lock(&self.0);
         while let Some((at, endpoint)) = idle.iter().enumerate().rev().find_map(|(at, connection)| Some((at, endpoint_of(connection)?))) {
             let mut connection = idle.remove(at);
@@ -80,4 +82,9 @@ impl PrivateConnections {
         }
         idle.push(connection);
     }
+}
+
+fn endpoint_of(connection: &UpstreamH1, upstreams: &[Arc<Upstream>], client_ip: IpAddr) -> Option<usize> {
+    let owner = connection.owner.as_ref().filter(|owner| owner.client_ip == client_ip)?;
+    upstreams.iter().position(|upstream| Arc::as_ptr(upstream) == owner.upstream.as_ptr())
 }

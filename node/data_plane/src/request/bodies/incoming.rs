@@ -20,10 +20,12 @@ use crate::{
     telemetry::request_id::RequestId,
 };
 use bytes::Bytes;
-use config::{ApiParameter, BodySchema, BodyStep, JsonStep, LimitMode, ParameterPlace, RouteOperation, is_identity_header};
+use config::{ApiParameter, BodySchema, BodyStep, JsonStep, LimitMode, ParameterPlace, Route, RouteOperation, is_identity_header};
 use http::{HeaderMap, HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
 use serde_json::Value;
 use std::sync::Arc;
+
+const NO_OPERATION: &str = "the OpenAPI document has no such operation";
 
 pub(super) struct IncomingRequest<'a> {
     pub(super) live: &'a LiveRoute,
@@ -135,9 +137,20 @@ impl<'a> IncomingRequest<'a> {
         matches!(*self.method, Method::POST | Method::PUT | Method::PATCH)
     }
 
+    /// Finds the request in the OpenAPI document of a fallback's or an operation's service. The error has the methods of its path.
+    fn service_operation(&self) -> Option<Result<RouteOperation, Vec<Method>>> {
+        let document = self.live.route.service_document()?;
+        let index =
+            document.below_base(self.target.path()).ok_or(Vec::new()).and_then(|path| document.used.document.find(self.method, path));
+        Some(index.map(|index| RouteOperation { document: document.clone(), index, has_settings: false, has_policies: false }))
+    }
+
     pub(super) fn rules(&self) -> BodyRules {
         BodyRules {
-            route: self.live.route.clone(),
+            route: match self.service_operation() {
+                Some(operation) => Arc::new(Route { operation: operation.ok().map(Box::new), ..Route::clone(&self.live.route) }),
+                None => self.live.route.clone(),
+            },
             side: BodySide::Request { has_body: self.has_body() },
             head: ContentHead::of(self.headers),
             is_checked: false,
@@ -164,9 +177,16 @@ impl<'a> IncomingRequest<'a> {
             }
         }
         if route.operations.as_ref().is_some_and(|it| it.document.used.mode == LimitMode::Shadow) && self.method != Method::OPTIONS {
-            return Ok(Some("the OpenAPI document has no such operation".to_string()));
+            return Ok(Some(NO_OPERATION.into()));
         }
-        let Some(operation) = &route.operation else { return Ok(None) };
+        let is_preflight = self.method == Method::OPTIONS && self.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+        let of_service = match self.service_operation().transpose() {
+            Ok(operation) => operation,
+            Err(allowed) if is_preflight && !allowed.is_empty() => return Ok(None),
+            Err(_) if route.service_document().is_some_and(|it| it.used.mode == LimitMode::Shadow) => return Ok(Some(NO_OPERATION.into())),
+            Err(allowed) => return Err(Rejection::NoOperation(allowed)),
+        };
+        let Some(operation) = of_service.as_ref().or(route.operation.as_deref()) else { return Ok(None) };
         match (self.check_parameters(operation, is_checked), operation.document.used.mode) {
             (Err(fault), LimitMode::Enforce) => Err(fault.into()),
             (checked, _) => Ok(checked.err().map(|fault| fault.operator_text())),

@@ -19,16 +19,17 @@ use crate::{
         tier::TierLease,
         vary,
     },
-    live::snapshot::{LiveCache, LiveRoute, RouteService, Snapshot},
+    live::snapshot::{LiveCache, LiveDestination, LiveRoute, Snapshot},
     protocol::{head_checks, incoming_body::InterimResponses},
     request::{
         Rejection, ResponseBody,
         environment::RequestEnvironment,
-        forward::{AttemptBody, Attempts, Destination, ForwardContext, UpstreamRequest},
-        own_request,
+        forward::{AttemptBody, Attempts, ForwardContext},
+        outgoing::{Outgoing, OwnRequest},
     },
     telemetry::{request_id::RequestId, traces::Trace},
 };
+use actors::service::choice::Affinity;
 use bytes::Bytes;
 use cluster::planted;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, response::Parts, uri::PathAndQuery};
@@ -51,8 +52,8 @@ const STREAM_AWAITED_FOR: Duration = Duration::from_secs(5);
 pub(super) struct Fetch {
     pub(super) environment: Arc<RequestEnvironment>,
     pub(super) live: Arc<LiveRoute>,
-    pub(super) to: RouteService,
-    pub(super) affinity: Option<u64>,
+    pub(super) to: LiveDestination,
+    pub(super) affinity: Affinity,
     pub(super) path: PathAndQuery,
     pub(super) raw_query: Option<Bytes>,
     pub(super) headers: HeaderMap,
@@ -165,25 +166,14 @@ impl Fetch {
                 headers.insert(condition, value.clone());
             }
         }
-        let path = self.path.clone();
-        let query = self.raw_query.clone();
-        let body = AttemptBody::Empty;
-        let request = UpstreamRequest {
-            method: Method::GET,
-            is_idempotent: true,
-            path,
-            raw_path: None,
-            query,
-            headers,
-            identity: None,
-            body,
-            upgrade: None,
-        };
-        let to = Destination { route: &self.live, service: &self.to.service, load: &self.to.load, affinity: self.affinity };
+        let (path, raw_query) = (self.path.clone(), self.raw_query.clone());
+        let request =
+            OwnRequest { method: Method::GET, path, raw_query, headers, body: AttemptBody::Empty, made_for: Some(&self.to.service) };
+        let to = Outgoing { route: &self.live, destination: &self.to, affinity: self.affinity };
         let trace = self.trace.as_ref();
         let interims = self.interims.as_ref();
         let context = ForwardContext { started: self.started, trace, interims, ..ForwardContext::own(&self.environment.world, attempts) };
-        own_request::send(&to, request, (&snapshot, &self.request_id), context).await
+        to.send(request, (&snapshot, &self.request_id), context).await
     }
 
     fn prepare_head(&self, headers: &mut HeaderMap) {

@@ -15,6 +15,7 @@ use crate::{
     },
     live::snapshot::{LiveCache, LiveProvider, LiveService},
     outbound::{upstream::signs_in_connection, upstream_credentials::ServiceCredentials},
+    protocol::{head_checks, request_target::merge_slashes},
     request::{AdmittedRequest, CheckedRequest, endpoint_cookie, template_context::TemplateContext},
     telemetry::request_id::RequestId,
 };
@@ -217,8 +218,14 @@ pub(super) fn request_tags(admitted: &AdmittedRequest<'_>, route: &LiveCache, re
     let named = named.flat_map(|tag| tag.forms(&host, admitted.live_route.route.place.document()));
     // A purge of the path in lower case then reaches all spellings.
     let lower = admitted.live_route.route.matcher.ignores_case.then(|| config::lower_case(path)).filter(|lower| lower != path);
+    // A purge names a path with single slashes.
+    let merged = path.contains("//").then(|| String::from_utf8_lossy(&merge_slashes(path.as_bytes())).into_owned());
     let hosts = [Some(&*host), Some(checked.head.host()).filter(|own| *own != host)];
-    let of_paths = [path].into_iter().chain(lower.as_deref()).flat_map(|path| Tag::of_request(hosts.into_iter().flatten(), path, query));
+    let of_paths = [path]
+        .into_iter()
+        .chain(lower.as_deref())
+        .chain(merged.as_deref())
+        .flat_map(|path| Tag::of_request(hosts.into_iter().flatten(), path, query));
     route.tags.iter().copied().chain(of_paths).chain(named).collect()
 }
 
@@ -270,6 +277,13 @@ fn role(name: &HeaderName, redacted: &[HeaderName]) -> HeaderRole {
         text if text.starts_with("x-forwarded-") => HeaderRole::Keyed,
         text if ends_like_credential(text) => HeaderRole::Credential,
         _ if *name != header::REFERER && redacted.contains(name) => HeaderRole::Credential,
+        // An endpoint may read it as the name with hyphens.
+        text if !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') => {
+            match HeaderName::try_from(head_checks::hyphened(name)).map_or(HeaderRole::Keyed, |other| role(&other, redacted)) {
+                same @ (HeaderRole::Ordinary | HeaderRole::Credential) => same,
+                _ => HeaderRole::Keyed,
+            }
+        }
         _ => HeaderRole::Ordinary,
     }
 }

@@ -407,7 +407,7 @@ impl<'a> Miss<'a> {
 
     /// How long the route waits for the head of a response.
     fn fetch_time(&self) -> Duration {
-        let deadlines = self.admitted.live_route.route.deadlines_at(&self.forward.to.service.service);
+        let deadlines = self.admitted.live_route.route.deadlines_at(&self.forward.to.service().service);
         (deadlines.connect + deadlines.first_byte).min(deadlines.total.unwrap_or(Duration::MAX))
     }
 

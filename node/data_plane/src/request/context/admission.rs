@@ -2,6 +2,7 @@
 //! and the results are recorded in its context.
 
 use crate::{
+    cache::key::KeyWriter,
     live::{
         auth::{HeaderEdit, LoginAttempt},
         bans::{BanCaller, FoundBan},
@@ -42,7 +43,7 @@ use config::{Expression, Importance, Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, header, request::Parts};
 use std::{
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
 /// The longest body that is processed on a worker thread, in bytes. Longer ones go to another thread.
@@ -146,8 +147,10 @@ impl AdmitHooks for RequestContext {
     fn find_ban(&mut self, caller: BanCaller<'_>) -> Option<FoundBan> {
         let found = self.environment().bans.find(&self.snapshot.reporting.bans, caller, self.report.started)?;
         let result = if found.is_shadow() { "shadow_refused" } else { "refused" };
-        self.environment().telemetry.metrics.counter(&BAN_REFUSALS, &[found.name(), result]).add(1);
-        self.report.rules.get_or_insert_default().ban = Some(found.name().to_string());
+        // A ban in shadow mode is found again once the operation is known.
+        if self.report.rules.get_or_insert_default().ban.replace(found.name().to_string()).as_deref() != Some(found.name()) {
+            self.environment().telemetry.metrics.counter(&BAN_REFUSALS, &[found.name(), result]).add(1);
+        }
         Some(found)
     }
 
@@ -206,6 +209,18 @@ impl AdmitHooks for RequestContext {
                 (notes.condition, notes.condition_error) = (Some(expression.clone()), result.err().map(str::to_string));
             }
         }
+    }
+
+    fn time_for_health(&self) -> Option<Instant> {
+        Some(self.world().now())
+    }
+
+    fn cookie_secret(&self) -> Option<KeyWriter> {
+        Some(self.environment().cache.secret.load().cookie_writer())
+    }
+
+    fn has_own_connection_to(&self, service: &LiveService) -> bool {
+        self.connection.private.get().is_some_and(|private| private.lead_to(&service.endpoints.load().upstreams, self.report.client_ip))
     }
 
     fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict {

@@ -283,7 +283,7 @@ impl RequestReport {
             status: status.as_u16(),
             has_error: self.error_code.is_some() || self.body_problem.is_some() || self.rules.as_deref().is_some_and(RuleNotes::has_error),
             is_broken_off: attempts.broken_off.is_some(),
-            is_retried: attempts.retries > 0,
+            is_retried: attempts.retries > 0 || attempts.has_left_service,
             waited: if self.status.is_some() { self.time_to_head } else { duration },
         };
         if has_failed || outcome.has_error || outcome.waited >= settings.requests.slow {

@@ -5,7 +5,6 @@ use super::log_line::EndedAttempt;
 use crate::{
     bodies::memory::ReservedMemory,
     live::snapshot::{LiveQueue, Snapshot},
-    outbound::request_body::ReplayBuffer,
     protocol::field_values::retry_after,
     queues::{Entry, Message, Outcome, Queue, RequestState},
     request::{
@@ -13,12 +12,15 @@ use crate::{
         cache::{self, Write, X_SHOAL_PURGE},
         enqueue::{X_SHOAL_HAS_PAGE, X_SHOAL_MESSAGE_ID},
         environment::RequestEnvironment,
-        forward::{AttemptBody, Attempts, Destination, ForwardContext, UpstreamRequest},
-        own_request,
+        forward::{AttemptBody, Attempts, ForwardContext},
+        outgoing::{Outgoing, OwnRequest},
     },
     telemetry::request_id::RequestId,
 };
-use actors::{limiter::Place, service::EndpointVerdict};
+use actors::{
+    limiter::Place,
+    service::{EndpointVerdict, choice::Affinity},
+};
 use config::{QueueDelivery, format_duration};
 use http::{HeaderValue, Method, Response, header};
 use http_body_util::BodyExt as _;
@@ -194,20 +196,21 @@ impl Delivery {
         if !message.body.is_empty() || matches!(message.method, Method::POST | Method::PUT | Method::PATCH) {
             headers.insert(header::CONTENT_LENGTH, message.body.len().into());
         }
-        if let Some(credentials) = &to.service.credentials {
-            credentials.replace(&mut headers);
-        }
         let request_id = RequestId::of(&headers, true, world.wall_time(), [world.random_u64(), world.random_u64()]);
-        let body =
-            if message.body.is_empty() { AttemptBody::Empty } else { AttemptBody::Replayable(ReplayBuffer::whole(message.body.clone())) };
-        let method = message.method.clone();
-        let path = message.target.clone();
-        let query = message.raw_query.clone();
-        let request =
-            UpstreamRequest { method, is_idempotent: false, path, raw_path: None, query, headers, identity: None, body, upgrade: None };
-        let affinity = message.envelope.affinity.map(NonZeroU64::get);
-        let to = Destination { route: &self.live.route, service: &to.service, load: &to.load, affinity };
-        own_request::send(&to, request, (&self.snapshot, &request_id), ForwardContext::own(world, attempts)).await
+        let request = OwnRequest {
+            method: message.method.clone(),
+            path: message.target.clone(),
+            raw_query: message.raw_query.clone(),
+            headers,
+            body: AttemptBody::whole(message.body.clone()),
+            made_for: None,
+        };
+        let to = Outgoing {
+            route: &self.live.route,
+            destination: to,
+            affinity: Affinity::preferring(message.envelope.affinity.map(NonZeroU64::get)),
+        };
+        to.send(request, (&self.snapshot, &request_id), ForwardContext::own(world, attempts)).await
     }
 }
 

@@ -5,7 +5,7 @@ use super::{
     attempt_failure::{AttemptFailure, EndpointFault},
 };
 use crate::{
-    live::snapshot::LiveService,
+    live::snapshot::{Endpoints, LiveService},
     outbound::upstream::{
         CallerAddresses, ConnectError, ConnectionPurpose, ExchangeError, PooledConnection, Upstream, UpstreamH1, UpstreamStream,
         signs_in_connection,
@@ -20,7 +20,7 @@ use crate::{
     },
     telemetry::traces::propagation::replace_parent,
 };
-use actors::service::{BreakerRefusal, TriedEndpoints, pick_and_admit};
+use actors::service::{BreakerRefusal, TriedEndpoints, choice::Affinity, pick_and_admit};
 use bytes::Bytes;
 use config::EndpointProtocol;
 use http::{Response, StatusCode};
@@ -84,7 +84,7 @@ impl<'a> Attempt<'a> {
         request: &'a mut UpstreamRequest,
         service: &'a LiveService,
         deadlines: &'a AttemptDeadlines<'a>,
-        affinity: Option<u64>,
+        affinity: &Affinity,
         tried: TriedEndpoints,
         context: &mut ForwardContext<'_>,
     ) -> Result<Self, BreakerRefusal> {
@@ -92,8 +92,9 @@ impl<'a> Attempt<'a> {
         let endpoints = service.endpoints.load();
         let private = context.caller.and_then(|caller| caller.connection.private.get()?.take(&endpoints.upstreams, *caller.client_ip));
         let pick = |tried: TriedEndpoints| match &private {
+            _ if affinity.is_bound() => bound_endpoint(&endpoints, *affinity, tried, random, started),
             Some((own, _)) if !tried.contains(*own) => Some(*own),
-            _ => endpoints.balancer.pick(random, started, affinity, tried),
+            _ => endpoints.balancer.pick(random, started, affinity.key(), tried),
         };
         let (endpoint, in_flight) = pick_and_admit(tried, started, pick, |at| &endpoints.upstreams[at].load)?;
         let upstream = endpoints.upstreams[endpoint].clone();
@@ -293,6 +294,11 @@ impl<'a> Attempt<'a> {
     fn response_body(&self, source: UpstreamBody, context: &ForwardContext<'_>) -> ResponseBody {
         ResponseBody::streamed(StreamedBody::new(source, self.deadlines.idle(), self.deadlines.timer(), context.attempts.upload.clone()))
     }
+}
+
+#[cold]
+fn bound_endpoint(endpoints: &Endpoints, affinity: Affinity, tried: TriedEndpoints, random: u64, now: Instant) -> Option<usize> {
+    endpoints.for_affinity(affinity, tried, now, || endpoints.balancer.pick(random, now, affinity.key(), tried))
 }
 
 /// Returns a caller's addresses for a PROXY header. The port of a caller behind a trusted proxy is not known.

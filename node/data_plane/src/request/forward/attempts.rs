@@ -24,6 +24,8 @@ pub(crate) struct Attempts {
     pub(crate) retries: u32,
     /// Whether the request is never retried.
     is_single: bool,
+    /// Whether the request has failed at one service, and gone on to a fallback.
+    pub(crate) has_left_service: bool,
     /// Counts the request against the service's `max_requests`.
     pub(super) permit: Option<Permit>,
     /// The slots that the request holds in its concurrency limits, also on a route that does not forward.

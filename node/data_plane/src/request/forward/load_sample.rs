@@ -1,13 +1,13 @@
 //! Counts a request towards its service's load until the response head arrives, and records the service's latency up to that point.
 
-use super::{Attempts, Destination, ForwardContext};
+use super::{Attempts, ForwardContext, Outgoing};
 use cluster::World;
 use std::time::Instant;
 
 /// Counts one request in its service's load. If it is dropped before [`LoadSample::answered`], the request has failed or its caller has
 /// gone.
 pub(super) struct LoadSample<'a> {
-    to: &'a Destination<'a>,
+    to: &'a Outgoing<'a>,
     world: &'a dyn World,
     /// When the request began, for the latency of a failure. `None` once it is answered, and for a request with a body, which may fail
     /// because of a slow upload rather than the service.
@@ -16,8 +16,8 @@ pub(super) struct LoadSample<'a> {
 
 impl<'a> LoadSample<'a> {
     #[inline]
-    pub(super) fn begin(to: &'a Destination<'a>, context: &ForwardContext<'a>) -> Self {
-        to.service.load.begin();
+    pub(super) fn begin(to: &'a Outgoing<'a>, context: &ForwardContext<'a>) -> Self {
+        to.service().load.begin();
         // Whether a failure comes of the service or of a slow upload cannot be told here.
         Self { to, world: &**context.world, began: context.attempts.upload.is_none().then_some(context.started) }
     }
@@ -33,7 +33,7 @@ impl<'a> LoadSample<'a> {
             latency = latency.saturating_sub(completed.saturating_duration_since(started));
         }
         if status >= 200 {
-            self.to.load.record(latency, status >= 400);
+            self.to.destination.load.record(latency, status >= 400);
         }
     }
 }
@@ -41,9 +41,9 @@ impl<'a> LoadSample<'a> {
 impl Drop for LoadSample<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.to.service.load.end();
+        self.to.service().load.end();
         if let Some(began) = self.began {
-            self.to.service.load.fail(self.to.load, self.world.now().saturating_duration_since(began));
+            self.to.service().load.fail(&self.to.destination.load, self.world.now().saturating_duration_since(began));
         }
     }
 }

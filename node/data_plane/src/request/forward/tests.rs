@@ -63,7 +63,7 @@ async fn a_request_without_a_caller_is_forwarded_and_tried_again() {
         Snapshot::prepare(Arc::new(gateway), &shared, &|path| world.disk().read(path), world.wall_time()).ok().expect("no files");
 
     let service = &snapshot.services[0];
-    let to = Destination { route: &snapshot.routes[0], service, load: &service.load.route("a"), affinity: None };
+    let to = Outgoing { route: &snapshot.routes[0], service, load: &service.load.route("a"), affinity: None };
     let mut request = UpstreamRequest {
         method: Method::GET,
         is_idempotent: false,

@@ -44,7 +44,28 @@ pub(crate) enum AttemptBody {
     Replayable(Arc<ReplayBuffer>),
 }
 
+impl AttemptBody {
+    pub(in crate::request) fn whole(body: Bytes) -> Self {
+        if body.is_empty() { Self::Empty } else { Self::Replayable(ReplayBuffer::whole(body)) }
+    }
+}
+
 impl UpstreamRequest {
+    /// Returns a copy of the request with another body.
+    pub(in crate::request) fn with_body(&self, body: Bytes) -> Self {
+        Self {
+            method: self.method.clone(),
+            is_idempotent: self.is_idempotent,
+            path: self.path.clone(),
+            raw_path: self.raw_path.clone(),
+            query: self.query.clone(),
+            headers: self.headers.clone(),
+            identity: self.identity.clone(),
+            body: AttemptBody::whole(body),
+            upgrade: None,
+        }
+    }
+
     /// Releases the request's body and headers once no further attempt can follow. The header map is recycled for the next response on this
     /// thread.
     pub(super) fn finish(&mut self) {

@@ -11,7 +11,7 @@ use crate::{
     },
     protocol::{caller_address::Scheme, head_checks, request_target},
     request::{
-        CheckedRequest, CredentialRefusal,
+        AdmitHooks, CheckedRequest, CredentialRefusal, Rejection,
         as_served::Methods,
         cookies::{cookies, decoded_cookie, remove_cookies},
         limits::only_value,
@@ -20,7 +20,7 @@ use crate::{
 };
 use actors::credentials::{
     api_keys::{self, ApiKey, ApiKeyRegistry, strip_bearer},
-    identity::AccessDenial,
+    identity::{AccessDenial, Credential, Identity},
     session::SessionFault,
     token_verifier::TokenRefusal,
 };
@@ -163,6 +163,33 @@ impl<'a> ShownRequest<'a> {
         // What an external service puts there takes precedence.
         Some(if live.places.service_headers.contains(header) { HeaderEdit::AddIfAbsent } else { HeaderEdit::Set }(header.clone(), value))
     }
+}
+
+/// Checks an accepted caller against the method that an operation or a fallback gives its request. A key may be limited to some methods,
+/// and a cookie counts for a change only from a trusted page.
+pub(in crate::request) fn check_served_method(
+    live: &LiveRoute,
+    identity: Option<&Identity>,
+    parts: &Parts,
+    checked: &CheckedRequest<'_>,
+    hooks: &impl AdmitHooks,
+) -> Result<(), Rejection> {
+    let (Some(identity), Some(_)) = (identity, &live.route.request.method) else { return Ok(()) };
+    let request = ShownRequest::new(Some(&live.route), parts, checked);
+    for provider in live.providers.iter().filter(|live| live.provider.mode == LimitMode::Enforce) {
+        let shown = if matches!(provider.method, LiveAuthMethod::ApiKey) { request.api_key(provider) } else { request.token(provider) };
+        let is_foreign_cookie = matches!(shown, Err(IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin)));
+        if is_foreign_cookie || identity.session.is_some() && !request.cookies_count() {
+            return Err(Rejection::Forbidden(AccessDenial::Method));
+        }
+        if let (LiveAuthMethod::ApiKey, Ok(shown), Some(keys)) = (&provider.method, shown, hooks.keys())
+            && let Ok(key) = keys.peek(&shown, hooks.wall_time())
+            && (live.route.auth_rule == AuthRule::All || identity.credential == Credential::ApiKey(key.id))
+        {
+            request.check_key(&key).map_err(Rejection::Forbidden)?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether the request comes from no untrusted web page: its `Origin` is absent, is the requested host itself, or is named in `cors`.

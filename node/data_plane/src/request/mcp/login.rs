@@ -3,10 +3,10 @@
 
 use crate::{
     live::snapshot::{LiveRoute, Snapshot},
-    request::{CheckedRequest, Rejection},
+    request::{CheckedRequest, Rejection, limits},
 };
 use actors::credentials::identity::AccessDenial;
-use config::{AuthMethod, ListenerConfig, Route, RoutingRequest, TokenIssuer, TokenKeySource, TokenPolicy};
+use config::{AuthMethod, EntraCloud, ListenerConfig, Route, RoutingRequest, TokenIssuer, TokenKeySource, TokenPolicy};
 use http::{HeaderValue, Method, request::Parts};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -29,13 +29,14 @@ pub(in crate::request) fn metadata(
     let own = address(checked);
     let cluster = snapshot.gateway.tokens.issuer.as_deref().unwrap_or(&own);
     let issuers: Vec<_> = token_policies(route).filter_map(|policy| issuer(policy, cluster)).collect();
+    limits::check_network(&route.networks, checked.origin.client_ip).ok()?;
     if !route.is_mcp() || issuers.is_empty() || !matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS) {
         return None;
     }
     let mut metadata =
         json!({ "resource": format!("{own}{path}"), "authorization_servers": issuers, "bearer_methods_supported": ["header"] });
     // Clients ask for all that are listed. Those of single tools come with the refusal of a call.
-    let scopes: BTreeSet<_> = route.access.scopes.values.iter().collect();
+    let scopes = scopes_to_ask_for([route, route], &format!("{own}{path}"));
     if !scopes.is_empty() {
         metadata["scopes_supported"] = json!(scopes);
     }
@@ -54,7 +55,7 @@ pub(in crate::request) fn with_challenge(mut why: Rejection, routes: [&LiveRoute
     let path = if checked.path.text == "/" { "" } else { &checked.path.text };
     let quoted = |text: String| text.replace('"', "%22").replace('\\', "%5C");
     let mut parameters = format!("resource_metadata=\"{}\"", quoted(format!("{}{METADATA_PATH}{path}", address(checked))));
-    let scopes: BTreeSet<&str> = routes.iter().flat_map(|live| &live.route.access.scopes.values).map(|scope| &**scope).collect();
+    let scopes = scopes_to_ask_for(routes.map(|live| &*live.route), &format!("{}{path}", address(checked)));
     if !scopes.is_empty() {
         parameters += &format!(", scope=\"{}\"", quoted(Vec::from_iter(scopes).join(" ")));
     }
@@ -87,12 +88,34 @@ fn token_policies(route: &Route) -> impl Iterator<Item = &TokenPolicy> {
     route.providers.iter().filter_map(|provider| if let AuthMethod::Token(policy) = &provider.method { Some(&**policy) } else { None })
 }
 
+/// Returns the scopes of a route and its operation, as their first issuer wants them in a request for a token.
+fn scopes_to_ask_for(routes: [&Route; 2], resource: &str) -> BTreeSet<String> {
+    let scopes: BTreeSet<String> = routes.iter().flat_map(|route| &route.access.scopes.values).map(ToString::to_string).collect();
+    let first = token_policies(routes[0]).find_map(|policy| Some((policy, issuer(policy, "")?)));
+    let Some(application) = first.and_then(|(policy, issuer)| entra_application(policy, &issuer, resource)) else { return scopes };
+    // Entra ID takes a scope without its application for one of Microsoft Graph, and refuses a request without any.
+    let scopes = if scopes.is_empty() { [".default".to_string()].into() } else { scopes };
+    scopes.iter().map(|scope| format!("{}/{scope}", application.trim_end_matches('/'))).collect()
+}
+
+/// Returns the URI by which Entra ID knows the MCP server. `None` for other issuers.
+fn entra_application(policy: &TokenPolicy, issuer: &str, resource: &str) -> Option<String> {
+    let host = issuer.split('/').nth(2)?;
+    [EntraCloud::Global, EntraCloud::UsGovernment, EntraCloud::China].iter().find(|cloud| cloud.authority() == host)?;
+    let best = policy.audiences.iter().min_by_key(|audience| (***audience != *resource, !audience.contains("://")))?;
+    Some(if best.contains("://") { best.to_string() } else { format!("api://{best}") })
+}
+
 /// Returns the issuer of a policy's tokens, if it is known. `cluster` is the issuer of the cluster's own tokens.
-fn issuer<'a>(policy: &'a TokenPolicy, cluster: &'a str) -> Option<&'a str> {
-    match (&policy.issuer, &policy.keys) {
-        (_, TokenKeySource::Cluster) => Some(cluster),
-        (TokenIssuer::Exact(issuer), _) | (_, TokenKeySource::Discovery(issuer)) => Some(issuer),
-        (_, TokenKeySource::Configuration(address)) => address.split_once("/.well-known/").map(|(issuer, _)| issuer),
-        _ => None,
-    }
+fn issuer(policy: &TokenPolicy, cluster: &str) -> Option<String> {
+    Some(match (&policy.issuer, &policy.keys) {
+        (_, TokenKeySource::Cluster) => cluster.into(),
+        (TokenIssuer::Entra(entra), _) => {
+            let tenant = if let [only] = &entra.tenants[..] { only } else { "organizations" };
+            format!("https://{}/{tenant}/v2.0", entra.cloud.authority())
+        }
+        (TokenIssuer::Exact(issuer), _) | (_, TokenKeySource::Discovery(issuer)) => issuer.to_string(),
+        (_, TokenKeySource::Configuration(address)) => address.split_once("/.well-known/")?.0.into(),
+        _ => return None,
+    })
 }

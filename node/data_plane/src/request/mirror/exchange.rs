@@ -11,17 +11,16 @@ use crate::{
         copy::{BodyWatcher as _, Copied, CopyFailure},
         memory::ReservedMemory,
     },
-    live::snapshot::{LiveMirror, LiveRoute, LiveService, RouteService, Snapshot},
-    outbound::request_body::ReplayBuffer,
+    live::snapshot::{LiveDestination, LiveMirror, LiveRoute, LiveService, Snapshot},
     protocol::request_target::unescape,
     request::{
         environment::RequestEnvironment,
-        forward::{AttemptBody, Attempts, Destination, ForwardContext, UpstreamRequest},
-        own_request,
+        forward::{AttemptBody, Attempts, ForwardContext},
+        outgoing::{Outgoing, OwnRequest},
     },
     telemetry::request_id::RequestId,
 };
-use actors::service::EndpointFailure;
+use actors::service::{EndpointFailure, choice::Affinity};
 use api::mirror_report::CopyResult;
 use bytes::Bytes;
 use config::ApiDocument;
@@ -47,7 +46,7 @@ const NOISE_DELAY: Duration = Duration::from_millis(1_100);
 /// A mirror service that gets a copy of a request, with the slot and the memory that are reserved for the copy.
 pub(super) struct Target {
     pub(super) mirror: Arc<LiveMirror>,
-    pub(super) service: Arc<LiveService>,
+    pub(super) to: LiveDestination,
     pub(super) _held: (OwnedSemaphorePermit, ReservedMemory),
 }
 
@@ -56,8 +55,8 @@ pub(super) struct CopiedRequest {
     pub(super) environment: Arc<RequestEnvironment>,
     pub(super) snapshot: Arc<Snapshot>,
     pub(super) live: Arc<LiveRoute>,
-    pub(super) present: RouteService,
-    pub(super) affinity: Option<u64>,
+    pub(super) present: LiveDestination,
+    pub(super) affinity: Affinity,
     pub(super) method: Method,
     pub(super) path: PathAndQuery,
     pub(super) raw_query: Option<Bytes>,
@@ -99,14 +98,8 @@ impl CopiedRequest {
 
     async fn exchange(self: &Arc<Self>, target: Target, present: Option<impl Future<Output = Answer>>) {
         let mirror = &target.mirror;
-        let mut headers = self.headers.clone();
-        if let Some(credentials) = &self.present.service.credentials {
-            credentials.remove(&mut headers);
-        }
-        if let Some(credentials) = &target.service.credentials {
-            credentials.replace(&mut headers);
-        }
-        let Some(answer) = self.ask(&target.service, headers, "mirror").await else { return mirror.count(CopyResult::Failed) };
+        let affinity = Affinity::preferring(self.affinity.key());
+        let Some(answer) = self.ask(&target.to, affinity, "mirror").await else { return mirror.count(CopyResult::Failed) };
         if !mirror.config.compare {
             return mirror.count(CopyResult::Answered);
         }
@@ -136,24 +129,26 @@ impl CopiedRequest {
         if self.present.service.load.is_limiting() {
             return None;
         }
-        let second = self.ask(&self.present.service, self.headers.clone(), "noise").await?;
+        let second = self.ask(&self.present, self.affinity, "noise").await?;
         Some(self.compare(target, [first, second]).await?.0)
     }
 
     /// Sends a copy of the request to a service, and returns the response. `None` if no response has begun.
-    async fn ask(&self, service: &Arc<LiveService>, mut headers: HeaderMap, purpose: &'static str) -> Option<Answer> {
+    async fn ask(&self, destination: &LiveDestination, affinity: Affinity, purpose: &'static str) -> Option<Answer> {
+        let mut headers = self.headers.clone();
         headers.insert(X_SHOAL_COPY, HeaderValue::from_static(purpose));
-        let body = if self.body.is_empty() { AttemptBody::Empty } else { AttemptBody::Replayable(ReplayBuffer::whole(self.body.clone())) };
-        let method = self.method.clone();
-        let path = self.path.clone();
-        let query = self.raw_query.clone();
-        let request =
-            UpstreamRequest { method, is_idempotent: false, path, raw_path: None, query, headers, identity: None, body, upgrade: None };
+        let request = OwnRequest {
+            method: self.method.clone(),
+            path: self.path.clone(),
+            raw_query: self.raw_query.clone(),
+            headers,
+            body: AttemptBody::whole(self.body.clone()),
+            made_for: Some(&self.present.service),
+        };
         let world = &self.environment.world;
-        let load = service.load.route(self.live.route.id_without_operation().as_str());
-        let to = Destination { route: &self.live, service, load: &load, affinity: self.affinity };
+        let to = Outgoing { route: &self.live, destination, affinity };
         let mut attempts = Attempts::single();
-        let sending = own_request::send(&to, request, (&self.snapshot, &self.request_id), ForwardContext::own(world, &mut attempts));
+        let sending = to.send(request, (&self.snapshot, &self.request_id), ForwardContext::own(world, &mut attempts));
         let (head, mut body) = match timeout(PATIENCE, sending).await {
             Ok(Ok(response)) => response.into_parts(),
             failed => {
@@ -161,7 +156,7 @@ impl CopiedRequest {
                 return None;
             }
         };
-        service.metrics.count_response(head.status);
+        to.service().metrics.count_response(head.status);
         let (mut copy, mut answer) = AnswerCopy::of(head.status, &head.headers, &self.environment.copies.memory);
         let reading = async {
             while answer.body.is_empty() {
@@ -179,7 +174,7 @@ impl CopiedRequest {
         let is_quick = answers.iter().all(Answer::is_quick) && self.body.len() <= 8 << 10;
         let request = self.clone();
         let mirror = target.mirror.clone();
-        let documents = self.documents(&target.service);
+        let documents = self.documents(&target.to.service);
         let work = move || {
             let [first, second] = answers.map(|answer| answer.read(&mirror.config.ignore));
             if !documents.is_empty() {

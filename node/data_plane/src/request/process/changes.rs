@@ -2,18 +2,22 @@
 //! applied completely or not at all.
 
 use crate::{
-    live::auth::{self, HeaderEdit},
+    live::{
+        auth::{self, HeaderEdit},
+        snapshot::LiveRoute,
+    },
     protocol::{
         head_checks,
         request_target::{self, NormalPath},
     },
     request::{
-        AdmittedRequest, Rejection, RequestContext, ResolvedAction, cache::ServiceHeaders, routing, template_context::TemplateContext,
-        transform,
+        AdmittedRequest, CheckedRequest, Rejection, RequestContext, ResolvedAction, cache::ServiceHeaders, routing,
+        template_context::TemplateContext, transform,
     },
 };
+use actors::credentials::identity::Identity;
 use config::{ListenerConfig, UnderscoreRule};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts, uri::PathAndQuery};
 use proto::external_processor::{HeaderMutation, HeaderValueOption, header_value_option::HeaderAppendAction};
 use std::borrow::Cow;
 
@@ -36,6 +40,10 @@ pub(super) struct ShownRequest {
 /// A request extension that holds the headers changed by processors, each with all its values.
 #[derive(Clone)]
 pub(in crate::request) struct ProcessedHeaders(Vec<(HeaderName, Vec<HeaderValue>)>);
+
+/// A request extension that holds the path which a processor has set.
+#[derive(Clone)]
+pub(in crate::request) struct ProcessedPath(NormalPath<'static>);
 
 /// A processor's header mutation whose names and values are valid.
 #[derive(Default)]
@@ -208,13 +216,9 @@ impl ShownRequest {
         if let Some((path, query)) = self.new_target {
             checked.query = query.into();
             checked.is_key_removed = true;
-            checked.sent_path = None;
-            // The cache and its purges go on knowing the request by the caller's path.
-            let own = std::mem::replace(&mut checked.path, path);
-            let template = TemplateContext { route: &live.route, checked, identity: identity.as_deref(), request_id: context.request_id() };
-            let rewritten = transform::upstream_path(&template, &parts.uri);
-            checked.path = own;
-            target.path = rewritten?;
+            let path = ProcessedPath(path);
+            target.path = path.for_endpoint(live, checked, identity.as_deref(), parts, context)?;
+            parts.extensions.insert(path);
         }
         if !self.changed.is_empty() {
             // The response may depend on them, and a message in a queue needs them.
@@ -246,6 +250,26 @@ fn read_target(
         return Err("may be that of another operation");
     }
     Ok((NormalPath { text: Cow::Owned(path.text.into_owned()), ..path }, request_target::escape_query(query).into_owned()))
+}
+
+impl ProcessedPath {
+    /// Applies the edits of `live` to this path, and to the query.
+    pub(in crate::request) fn for_endpoint(
+        &self,
+        live: &LiveRoute,
+        checked: &mut CheckedRequest<'_>,
+        identity: Option<&Identity>,
+        parts: &Parts,
+        context: &RequestContext,
+    ) -> Result<PathAndQuery, Rejection> {
+        checked.sent_path = None;
+        // The cache and its purges go on knowing the request by the caller's path.
+        let own = std::mem::replace(&mut checked.path, self.0.clone());
+        let template = TemplateContext { route: &live.route, checked, identity, request_id: context.request_id() };
+        let rewritten = transform::upstream_path(&template, &parts.uri);
+        checked.path = own;
+        rewritten
+    }
 }
 
 impl ProcessedHeaders {

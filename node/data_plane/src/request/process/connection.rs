@@ -5,10 +5,11 @@ use crate::{
     live::snapshot::LiveProcessor,
     request::{
         ResponseBody,
-        forward::{self, AttemptBody, Attempts, Destination, ForwardContext, UpstreamRequest},
+        forward::{self, AttemptBody, Attempts, ForwardContext},
+        outgoing::{Outgoing, OwnRequest},
     },
 };
-use actors::service::EndpointFailure;
+use actors::service::{EndpointFailure, choice::Affinity};
 use cluster::World;
 use config::format_duration;
 use http::{HeaderMap, Method, Response, uri::PathAndQuery};
@@ -55,30 +56,16 @@ impl Connection {
     pub(super) async fn send(
         &mut self,
         (method, path): (Method, PathAndQuery),
-        mut headers: HeaderMap,
+        headers: HeaderMap,
         body: AttemptBody,
     ) -> Result<Response<ResponseBody>, Stop> {
-        let to = self.processor.service();
-        let world = &self.world;
-        if let Some(credentials) = &to.service.credentials {
-            credentials.replace(&mut headers);
-        }
-        let mut request = UpstreamRequest {
-            method,
-            is_idempotent: true,
-            path,
-            raw_path: None,
-            query: None,
-            headers,
-            identity: None,
-            body,
-            upgrade: None,
-        };
-        let destination = Destination { route: &self.processor.route, service: &to.service, load: &to.load, affinity: None };
-        let mut context = ForwardContext::own(world, &mut self.attempts);
-        match timeout_at(self.due, forward::forward(&destination, &mut request, &mut context)).await {
+        let to = Outgoing { route: &self.processor.route, destination: self.processor.service(), affinity: Affinity::None };
+        let mut request = to.build(OwnRequest { method, path, raw_query: None, headers, body, made_for: None });
+        request.is_idempotent = true;
+        let mut context = ForwardContext::own(&self.world, &mut self.attempts);
+        match timeout_at(self.due, forward::forward(&to, &mut request, &mut context)).await {
             Ok(Ok(response)) => {
-                to.service.metrics.count_response(response.status());
+                to.service().metrics.count_response(response.status());
                 Ok(response)
             }
             Ok(Err(why)) => Err(Stop::Failed(why.title().into())),

@@ -360,7 +360,8 @@ families! {
     /// Memory used for bodies on routes that validate or transform them. The maximum is 256 MiB.
     BODY_MEMORY_USED: Gauge, Bytes, "shoal_body_memory_used_bytes" {};
     /// Requests that failed over to a `fallback` service, by what happened at the previous service: `unreachable`, `throttled` (429),
-    /// `failed` (5xx or a broken connection), `timeout`, or `paused` (because of its `Retry-After`).
+    /// `failed` (5xx or a broken connection), `refused` (another of `statuses`) or `timeout`. A service that was not asked was `down`,
+    /// `drained`, or `paused` (because of its `Retry-After`).
     FALLBACKS: Counter, Count, "shoal_fallbacks_total" { route: Named(Route), reason: Fixed };
 
     /// CEL expressions whose evaluation failed for a request, by configuration key. For `require`, the request is then refused. For `when`,

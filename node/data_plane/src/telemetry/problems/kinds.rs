@@ -65,6 +65,8 @@ kinds! {
     DiscoveryFailing "discovery_failing" Problem 5 "endpoint names that cannot be resolved" "upstreams";
     ServiceOverloaded "service_overloaded" Problem 0 "services that are overloaded" "upstreams";
     CredentialsFailing "credentials_failing" Problem 0 "services for which no token can be fetched" "upstreams";
+    CredentialsRefused "credentials_refused" Problem 0 "services that refuse shoal's credentials" "requests";
+    FailingOver "failing_over" Problem 0 "services whose requests fail, and go to a fallback" "requests";
     MethodsUnknown "methods_unknown" Problem 0 "gRPC services that do not describe their methods" "upstreams";
     ServerErrors "server_errors" Problem 0 "routes with many server errors" "requests --status 5xx";
     ProcessorFailing "processor_failing" Problem 0 "processors that fail" "requests";

@@ -6,7 +6,6 @@ use crate::{live::auth::external::REFUSED_BY_SERVICE, outbound::http_client::Htt
 use bytes::Bytes;
 use config::ExternalAuthPolicy;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
-use http_body_util::Full;
 use proto::external_auth::{
     AppendAction, AttributeContext, CheckRequest, DeniedHttpResponse, HeaderValueOption, OkHttpResponse,
     attribute_context::{Address, HttpRequest, Peer, Request as Received, SocketAddress, Timestamp},
@@ -14,8 +13,8 @@ use proto::external_auth::{
 };
 use std::time::{Duration, UNIX_EPOCH};
 
-pub(super) fn request(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> Request<Full<Bytes>> {
-    let mut request = Request::new(Full::new(proto::external_auth::encode(&check_request(policy, asked))));
+pub(super) fn request(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> Request<Bytes> {
+    let mut request = Request::new(proto::external_auth::encode(&check_request(policy, asked)));
     *request.method_mut() = Method::POST;
     *request.uri_mut() = Uri::from_static(proto::external_auth::CHECK);
     let headers = request.headers_mut();

@@ -9,7 +9,6 @@ use crate::{live::auth::external::LOGIN_REDIRECT, outbound::http_client::HttpRes
 use bytes::Bytes;
 use config::{ExternalAuthPolicy, ExternalAuthProtocol};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
-use http_body_util::Full;
 
 /// Request headers that are not sent to the authorisation service unless the configuration lists them. They describe the body, which is not
 /// sent, or would make the service answer 304 or 206.
@@ -50,8 +49,8 @@ const REFUSAL: [HeaderName; 7] = [
 ];
 
 /// Builds the HTTP request to the authorization service. `path` is the path of the service's URL.
-pub(super) fn request(policy: &ExternalAuthPolicy, path: &str, asked: &ExternalAuthRequest<'_>) -> Request<Full<Bytes>> {
-    let mut request = Request::new(Full::default());
+pub(super) fn request(policy: &ExternalAuthPolicy, path: &str, asked: &ExternalAuthRequest<'_>) -> Request<Bytes> {
+    let mut request = Request::new(Bytes::new());
     *request.uri_mut() = path.parse().expect("the path of a checked URL");
     let headers = request.headers_mut();
     let chosen = &policy.request_headers;
@@ -80,11 +79,7 @@ pub(super) fn request(policy: &ExternalAuthPolicy, path: &str, asked: &ExternalA
 }
 
 /// Builds the authorization request as Envoy does: with the caller's method and host, and the caller's path after `prefix`.
-pub(super) fn envoy_request(
-    policy: &ExternalAuthPolicy,
-    prefix: &str,
-    asked: &ExternalAuthRequest<'_>,
-) -> Result<Request<Full<Bytes>>, String> {
+pub(super) fn envoy_request(policy: &ExternalAuthPolicy, prefix: &str, asked: &ExternalAuthRequest<'_>) -> Result<Request<Bytes>, String> {
     let mut request = request(policy, prefix, asked);
     let target = [prefix.trim_end_matches('/'), asked.path_and_query].concat();
     *request.uri_mut() = target.parse().map_err(|_| "the caller's path is too long to append to its URL")?;

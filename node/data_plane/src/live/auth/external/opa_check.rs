@@ -8,13 +8,12 @@ use crate::{live::auth::external::REFUSED_BY_SERVICE, outbound::http_client::Htt
 use bytes::Bytes;
 use config::ExternalAuthPolicy;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
-use http_body_util::Full;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Builds the POST request that asks OPA for a decision. `path` is the path of the rule.
-pub(super) fn request(policy: &ExternalAuthPolicy, path: &str, asked: &ExternalAuthRequest<'_>) -> Request<Full<Bytes>> {
-    let mut request = Request::new(Full::from(json!({ "input": input(policy, asked) }).to_string()));
+pub(super) fn request(policy: &ExternalAuthPolicy, path: &str, asked: &ExternalAuthRequest<'_>) -> Request<Bytes> {
+    let mut request = Request::new(Bytes::from(json!({ "input": input(policy, asked) }).to_string()));
     *request.method_mut() = Method::POST;
     *request.uri_mut() = path.parse().expect("the path of a checked URL");
     request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));

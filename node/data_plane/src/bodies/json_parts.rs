@@ -1,0 +1,36 @@
+//! Splits JSON into the texts of its parts, so that some can be changed while the others keep their bytes.
+
+use serde::de::IgnoredAny;
+
+/// The most parts of one list or object.
+const PARTS_MAX: usize = 200_000;
+
+/// Splits a list into the texts of its items, or an object into those of its names and values. `None` unless it begins with `opening`.
+pub(super) fn parts(json: &str, opening: char) -> Option<Vec<&str>> {
+    let mut rest = json.trim_start().strip_prefix(opening)?;
+    let mut parts = Vec::new();
+    while parts.len() <= PARTS_MAX {
+        rest = rest.trim_start_matches([',', ':', ' ', '\t', '\r', '\n']);
+        if rest.starts_with([']', '}']) {
+            return Some(parts);
+        }
+        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
+        values.next()?.ok()?;
+        let (part, after) = rest.split_at(values.byte_offset());
+        parts.push(part);
+        rest = after;
+    }
+    None
+}
+
+/// Returns the JSON text of the member `name` of an object. `parts` has the texts of the object's names and values, alternating. Of two
+/// with the same name, the last counts.
+pub(super) fn member<'j>(parts: &[&'j str], name: &str) -> Option<&'j str> {
+    parts.chunks_exact(2).rfind(|pair| serde_json::from_str::<String>(pair[0]).is_ok_and(|own| own == name)).map(|pair| pair[1])
+}
+
+/// Returns `json` with another text in the place of `part`, which is a slice of it.
+pub(super) fn replaced(json: &str, part: &str, text: &str) -> String {
+    let start = part.as_ptr().addr() - json.as_ptr().addr();
+    [&json[..start], text, &json[start + part.len()..]].concat()
+}

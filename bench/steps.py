@@ -29,11 +29,11 @@ FREQUENCY = 1999
 STEPS = (
     ("endpoint: sending and receiving", r"node/data_plane/src/outbound/upstream/h1"),
     ("endpoint: picking one, taking and returning its connection", r"actors/src/service|node/data_plane/src/outbound/upstream"),
-    ("forward: everything else", r"node/data_plane/src/request/forward"),
+    ("forward: everything else", r"node/data_plane/src/request/send/forward"),
     ("the head's checks", r"node/data_plane/src/protocol/head_checks"),
     ("the caller's address, host and path", r"node/data_plane/src/protocol/(caller_address|request_target)"),
     ("finding the route", r"config/src/"),
-    ("limits", r"node/data_plane/src/request/limits|actors/src/limiter"),
+    ("limits", r"node/data_plane/src/request/admit/limits|actors/src/limiter"),
     ("rewriting", r"node/data_plane/src/(request/transform|outbound/added_headers)"),
     ("record: ids, trace, metrics, log", r"node/data_plane/src/(request/context|telemetry)"),
     ("journey: everything else", r"node/data_plane/src/request"),

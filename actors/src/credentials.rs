@@ -5,7 +5,7 @@
 //! their signatures. `identity` describes an authenticated caller, whatever its credential. `token_records` holds the cluster's signing
 //! keys and revocations, and `api_keys` the registry of all credential records. `issued_tokens` uses that registry to issue tokens, and
 //! `token_verifier` verifies the tokens of any issuer. `webhook` verifies signed request bodies, `certificate` maps a client certificate to
-//! a client, and `session` handles browser logins. `login_throttle` is independent of the others. The node's `request/identify.rs` calls
+//! a client, and `session` handles browser logins. `login_throttle` is independent of the others. The node's `request/admit/identify.rs` calls
 //! these modules for each request that needs credentials.
 
 mod api_key_format;

@@ -1,7 +1,7 @@
 //! The session of a browser that has signed in: what its cookie holds, and when it has to be renewed or has ended.
 //!
 //! Nodes do not store sessions. The session cookie is encrypted with a key derived from the pepper (a secret of the cluster), and a logout
-//! is stored as a replicated revocation record. All times are seconds since 1970. The node's `request/login.rs` applies these rules to
+//! is stored as a replicated revocation record. All times are seconds since 1970. The node's `request/features/login.rs` applies these rules to
 //! requests.
 
 mod kept_claims;

@@ -1,4 +1,4 @@
-//! Validates and transforms fully buffered request and response bodies. This module is synchronous: `request/bodies.rs` reads the bodies
+//! Validates and transforms fully buffered request and response bodies. This module is synchronous: `request/features/bodies.rs` reads the bodies
 //! and calls it.
 //!
 //! `work` defines the order of the steps for one body. `json_edit` edits JSON in its text form, so that untouched parts keep their bytes.

@@ -1,4 +1,4 @@
-//! A node's response cache, and the rules of RFC 9111 for storing and reusing responses. `request/cache.rs` applies them to a request.
+//! A node's response cache, and the rules of RFC 9111 for storing and reusing responses. `request/features/cache.rs` applies them to a request.
 //!
 //! `directives`, `storing`, `reuse`, `conditions` and `vary` implement the rules. `store` holds the responses in memory, `fetches` tracks
 //! upstream fetches in progress, and `purge_times` records what was purged when. `tier` lets the nodes of a region share responses.

@@ -1,4 +1,4 @@
-//! The queues of a node. `request/enqueue.rs` fills them, and `request/delivery.rs` empties them.
+//! The queues of a node. `request/answer/enqueue.rs` fills them, and `request/send/delivery.rs` empties them.
 //!
 //! `segment` defines the file format, `log` manages a sequence of such files, `files` holds all files of one queue, and `queue` shares them
 //! among tasks. `books` counts messages by outcome. A queue in a broker has a `broker_link` instead of files for its waiting messages. For

@@ -3,104 +3,63 @@
 //! This file defines the order of the steps, with one line for each. The submodules implement them, and no step calls the next. A step ends
 //! the request by returning an error. Optional async steps are wrapped in `when`, so that they cost almost nothing when skipped.
 
-mod action;
-mod api_version;
+pub mod admit;
+pub mod answer;
 mod as_sent;
 mod as_served;
-mod bans;
-mod bodies;
-pub mod cache;
-mod caller_body;
-mod choice;
-mod compression;
-mod conditions;
 pub mod connection;
 pub(crate) mod connection_timer;
 mod context;
 mod cookies;
-mod cors;
-mod cost;
-pub mod delivery;
-mod early_answer;
-pub mod endpoint_cookie;
-pub mod enqueue;
 pub mod environment;
-mod error_pages;
-mod error_service;
-mod fallback;
-pub mod files;
-mod final_slash;
-mod finish;
-mod forward;
-mod grpc_call;
-mod grpc_web;
+pub mod features;
+pub mod finish;
 mod head;
 pub mod hints;
 mod hooks;
-mod identify;
-mod importance;
-pub mod limits;
-pub mod links;
-mod listener_pages;
-mod login;
-mod mcp;
-mod mirror;
 pub(crate) mod open_streams;
-mod operation;
-mod operation_list;
-mod outgoing;
-mod overload;
-mod places;
-mod prepare;
-mod pressure;
-mod privacy;
-mod process;
-mod redirect;
 mod rejection;
 mod response_body;
-mod routing;
 pub mod sampling;
-mod sent_path;
+pub mod send;
 mod sent_values;
-mod set_cookie;
 mod step;
-mod stream_usage;
 mod template_context;
-pub mod token_service;
 mod transform;
-mod transparency;
-mod tunnel;
-mod unparsed_head;
-mod upstream_head;
-mod whole_response;
 
-pub use action::{ForwardTarget, ResolvedAction};
-pub(crate) use bodies::BodyResources;
-pub use bodies::{BodyProspect, ForeseenChecks, foresee_checks, prospect as body_prospect};
-pub use choice::SkippedServices;
-pub use conditions::ExpressionUse;
+pub use admit::action::{ForwardTarget, ResolvedAction};
+pub use admit::choice::SkippedServices;
+pub use admit::conditions::ExpressionUse;
+pub use admit::identify::{GRANTED, MatchedRequest, PendingIdentity};
+pub use admit::limits::{KeyInputs, LimitResult};
+pub(crate) use admit::places::HeldPlaces;
+pub use admit::places::{PLACE_RETRY_AFTER, PlaceVerdict};
+pub use answer::early_answer::EarlyAnswer;
+pub(crate) use answer::listener_pages::ListenerPage;
+pub use answer::listener_pages::ListenerPages;
+pub(crate) use answer::unparsed_head::reject_unread;
 pub use context::RequestContext;
-pub use early_answer::EarlyAnswer;
+pub(crate) use features::bodies::BodyResources;
+pub use features::bodies::{BodyProspect, ForeseenChecks, foresee_checks, prospect as body_prospect};
 pub use head::{Arrival, CheckedRequest};
 pub use hooks::AdmitHooks;
-pub use identify::{GRANTED, MatchedRequest, PendingIdentity};
-pub use limits::{KeyInputs, LimitResult};
-pub(crate) use listener_pages::ListenerPage;
-pub use listener_pages::ListenerPages;
-pub(crate) use mirror::CopyResources;
-pub use mirror::why_not_copied;
-pub(crate) use places::HeldPlaces;
-pub use places::{PLACE_RETRY_AFTER, PlaceVerdict};
 pub use rejection::{CredentialRefusal, Rejection};
 pub use response_body::ResponseBody;
+pub(crate) use send::mirror::CopyResources;
+pub use send::mirror::why_not_copied;
+pub use send::upstream_head::UpstreamHead;
 pub(crate) use step::boxed;
-pub(crate) use unparsed_head::reject_unread;
-pub use upstream_head::UpstreamHead;
 
 use self::{
-    compression::ResponseCompression,
+    admit::{action, bans, choice, conditions, identify, limits, operation, overload, places, pressure, routing, sent_path, transparency},
+    answer::{caller_body, early_answer, enqueue, files, redirect},
     connection::ConnectionContext,
-    prepare::PreparedAction,
+    features::{bodies, cache, cost, grpc_call, login, mcp, operation_list, process},
+    finish::{compression::ResponseCompression, error_service, whole_response},
+    send::{
+        fallback, forward, mirror,
+        prepare::{self, PreparedAction},
+    },
     step::{apart, when},
 };
 use crate::{

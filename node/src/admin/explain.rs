@@ -42,12 +42,12 @@ use data_plane::{
     },
     request::{
         Admission, AdmittedRequest, Arrival, EarlyAnswer, ForwardTarget, PLACE_RETRY_AFTER, Rejection, ResolvedAction, SkippedServices,
-        admit, body_prospect,
-        cache::{self, CacheProspect},
+        admit,
+        admit::limits::key_text::{key_part_name, key_part_value},
+        body_prospect,
         connection::ConnectionInfo,
-        hints,
-        limits::key_text::{key_part_name, key_part_value},
-        why_not_copied,
+        features::cache::{self, CacheProspect},
+        hints, why_not_copied,
     },
     telemetry::request_id::RequestId,
 };
@@ -264,7 +264,7 @@ impl ExplainContext<'_> {
             }
             if split.len() > 1 {
                 let sticks = to.sticky.as_ref().and_then(|sticky| trace.keys(parts, &live.route)?.hash_part(sticky));
-                let has_side = data_plane::request::endpoint_cookie::side(to, &parts.headers).is_some();
+                let has_side = data_plane::request::send::endpoint_cookie::side(to, &parts.headers).is_some();
                 by = if has_side || sticks.is_some() { ServiceChoiceReason::Sticky } else { ServiceChoiceReason::Chance };
             }
         }
@@ -290,7 +290,7 @@ impl ExplainContext<'_> {
             panic: endpoints.balancer.shares().any_panicking(),
             path: mask_parameters(&service.path_below_base(&path), &live.route.request.query_masked),
             method: (*method != parts.method).then(|| method.to_string()),
-            queue: data_plane::request::enqueue::of(live, &parts.headers).map(|enqueue| enqueue.queue.name.to_string()),
+            queue: data_plane::request::answer::enqueue::of(live, &parts.headers).map(|enqueue| enqueue.queue.name.to_string()),
             queue_status: live.route.enqueue.as_ref().map(|enqueue| enqueue.status),
             importance: trace.importance.map(|importance| importance.as_str().to_string()),
             calls: target.to.service.methods.as_ref().and_then(|methods| methods.explain_call(method, &parts.headers, &target.path)),

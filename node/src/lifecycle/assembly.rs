@@ -20,7 +20,7 @@ use data_plane::{
     outbound::Outbound,
     queues::Queues,
     records::{ReplicatedRecords, passwords::Logins},
-    request::{ListenerPages, environment::RequestEnvironment, token_service::TokenService},
+    request::{ListenerPages, answer::token_service::TokenService, environment::RequestEnvironment},
     telemetry::Telemetry,
     usage::{Usage, UsageEnvironment, UsageSettings},
     world::workers::WorkerSet,

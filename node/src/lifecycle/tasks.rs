@@ -22,7 +22,7 @@ use data_plane::{
     live::{auth::IssuerKeysTask, cache_sweep, otlp_exporter::OtlpExporter, pressure::watch::PressureWatch, supervision::log_unsupervised},
     membership::{ban_task::BanTask, cluster_node::MemberEnvironment, load_task::LoadTask},
     records::RecordWriter,
-    request::{delivery, environment::RequestEnvironment},
+    request::{environment::RequestEnvironment, send::delivery},
     telemetry::{log, otlp::Signal},
 };
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 //! the request ended.
 //!
 //! The response body is scanned in chunks of any size, without buffering: `unpacker` decompresses it, `events` finds the JSON in it, and
-//! `fields` extracts the numbers from that JSON. `request/cost.rs` passes the response in, and charges the result to the limits.
+//! `fields` extracts the numbers from that JSON. `request/features/cost.rs` passes the response in, and charges the result to the limits.
 
 pub(crate) mod background;
 mod events;

@@ -1,7 +1,7 @@
 //! Reads the name of the requested API operation or MCP tool from a JSON request body. An ambiguous body, which an endpoint could parse
 //! differently, is refused.
 //!
-//! `request/operation.rs` calls this module, and selects the operation by that name.
+//! `request/admit/operation.rs` calls this module, and selects the operation by that name.
 
 use serde::de::{Deserializer, IgnoredAny, MapAccess, Visitor};
 use std::{

@@ -1,7 +1,7 @@
 //! Processes one buffered body in this order: decompression, validation of the body that the caller sent, transformation, and validation of
 //! the body that the endpoint will receive.
 //!
-//! `request/bodies.rs` reads the body and runs these steps.
+//! `request/features/bodies.rs` reads the body and runs these steps.
 
 use super::{
     content_head::ContentHead,

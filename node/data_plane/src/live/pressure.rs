@@ -3,7 +3,7 @@
 //!
 //! `memory_steps.rs` and `worker_delay.rs` compute the shedding levels, and `memory_files.rs` reads the kernel's memory statistics.
 //! `watch.rs` runs all three and publishes the levels here, in one atomic word that requests and connections only read. The admin API and
-//! connections to peers are exempt. `request/pressure.rs` refuses the requests, and `listener.rs` the connections.
+//! connections to peers are exempt. `request/admit/pressure.rs` refuses the requests, and `listener.rs` the connections.
 
 mod episode;
 mod memory_files;

@@ -1,6 +1,6 @@
 //! Transcodes HTTP/JSON requests into gRPC calls as `google.api.http` describes, and does the same for Connect protocol requests.
 //!
-//! This module only transforms bytes and never waits; `request/grpc_call.rs` reads and sends them. JSON is converted to protobuf while it
+//! This module only transforms bytes and never waits; `request/features/grpc_call.rs` reads and sends them. JSON is converted to protobuf while it
 //! is parsed, and vice versa, because a tree of the values would need a hundred times the memory of the message.
 
 mod answer;

@@ -1,7 +1,7 @@
 //! Decides which queued message is delivered next, and when. The oldest goes first, messages of one group are delivered one at a time,
 //! failed deliveries are retried later, and delivery pauses while the service is down.
 //!
-//! It knows only the first messages of a queue, so its memory does not depend on the backlog. `request/delivery/deliverer.rs` carries out
+//! It knows only the first messages of a queue, so its memory does not depend on the backlog. `request/send/delivery/deliverer.rs` carries out
 //! the deliveries.
 
 #[cfg(test)]

@@ -5,8 +5,16 @@
 //! them. The copy contains no credentials, and a header that the route or shoal sets has its new value. `sent_values` serves the same
 //! purpose for placeholders and expressions, and `as_served` provides the request that access checks evaluate.
 
-use super::{forward::UpstreamRequest, head::CheckedRequest, identify::remove_credentials, prepare::PreparedForward};
-use crate::{live::snapshot::LiveRoute, outbound::added_headers::added_names, protocol::head_checks};
+use crate::{
+    live::snapshot::LiveRoute,
+    outbound::added_headers::added_names,
+    protocol::head_checks,
+    request::{
+        admit::identify::remove_credentials,
+        head::CheckedRequest,
+        send::{forward::UpstreamRequest, prepare::PreparedForward},
+    },
+};
 use actors::credentials::api_keys::ApiKeyRegistry;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, request::Parts};

@@ -3,7 +3,6 @@
 //! A route may treat several spellings of a path as the same, change the method, serve a file with a different name, or translate to gRPC,
 //! where a field has two names. Each of these could bypass a check that saw only what the caller sent.
 
-use super::{head::CheckedRequest, transform};
 use crate::{
     live::{grpc_methods::GrpcMethods, snapshot::LiveRoute},
     protocol::{
@@ -11,6 +10,7 @@ use crate::{
         request_target::{self, unescape},
         transcoding::{self, GrpcCall},
     },
+    request::{head::CheckedRequest, transform},
 };
 use config::{Expression, ListenerConfig, Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, Method, request::Parts, uri::PathAndQuery};

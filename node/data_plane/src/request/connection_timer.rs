@@ -5,9 +5,9 @@ mod waiting;
 
 pub(crate) use waiting::CallerWait;
 
-use super::open_streams::OpenStreams;
 use crate::{
     protocol::{incoming_body::TrailerCheck, message_splitter::BodyLength},
+    request::open_streams::OpenStreams,
     telemetry::metrics::ConnectionEnd,
 };
 use cluster::{World, lock, planted};

@@ -12,17 +12,20 @@ use crate::{
     outbound::added_headers::AddedHeaders,
     protocol::{caller_address::Scheme, incoming_body::InterimResponses},
     request::{
-        cache::{self, AcceptedCaller, Write},
         connection::ConnectionContext,
-        cost::PendingCost,
         environment::RequestEnvironment,
-        forward::{self, Attempts, Caller, ForwardContext},
+        features::{
+            cache::{self, AcceptedCaller, Write},
+            cost::PendingCost,
+        },
         head::CheckedRequest,
-        hints,
-        prepare::PreparedForward,
-        rejection,
+        hints, rejection,
         response_body::ResponseError,
         sampling::Sampled,
+        send::{
+            forward::{self, Attempts, Caller, ForwardContext},
+            prepare::PreparedForward,
+        },
     },
     telemetry::{request_id::RequestId, traces::Trace},
 };

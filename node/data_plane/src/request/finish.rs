@@ -1,11 +1,26 @@
 //! Finalises the headers of a response, whether it comes from an endpoint, the cache or shoal itself.
 
+pub(super) mod compression;
+pub(super) mod error_pages;
+pub(super) mod error_service;
+pub mod links;
+pub(super) mod privacy;
+pub(super) mod set_cookie;
+pub(super) mod whole_response;
+
+use self::links::LinkMap;
 use crate::{
     live::auth,
     request::{
-        AdmittedRequest, ResolvedAction, api_version, context::RequestContext, cors, endpoint_cookie, error_pages, grpc_call, identify,
-        links::LinkMap, login::RefusalPage, prepare::PreparedAction, privacy, rejection::Rejection, response_body::ResponseBody,
-        set_cookie, template_context::TemplateContext, transform,
+        AdmittedRequest, ResolvedAction,
+        admit::{api_version, identify},
+        context::RequestContext,
+        features::{cors, grpc_call, login::RefusalPage},
+        rejection::Rejection,
+        response_body::ResponseBody,
+        send::{endpoint_cookie, prepare::PreparedAction},
+        template_context::TemplateContext,
+        transform,
     },
     telemetry::request_id::X_REQUEST_ID,
 };

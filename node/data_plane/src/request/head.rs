@@ -9,15 +9,17 @@ use crate::{
         request_target::{self, NormalPath},
     },
     request::{
-        conditions::Evaluated,
+        admit::{
+            conditions::Evaluated,
+            limits::KeyInputs,
+            sent_path::SentPath,
+            transparency::{self, MaybeSetAside},
+        },
         connection::ConnectionInfo,
+        features::login::LoginCookies,
         hooks::AdmitHooks,
-        limits::KeyInputs,
-        login::LoginCookies,
         rejection::Rejection,
-        sent_path::SentPath,
         sent_values::SentValues,
-        transparency::{self, MaybeSetAside},
     },
 };
 use actors::credentials::identity::Identity;

@@ -1,16 +1,16 @@
 //! Builds troubleshooting hints, which name the setting that would have let a request pass. Hints are shown only to operators: in
 //! `shoal requests`, `shoal explain` and the logs.
 
-use super::{
-    context::has_grpc_content,
-    forward::EndpointFault,
-    rejection::{PathRefusal, Rejection, ResponseCut},
-    response_body::ResponseError,
-};
 use crate::{
     bodies::fault::BodyFault,
     outbound::upstream::{ConnectTarget, RESPONSE_FIELDS_MAX, RESPONSE_HEAD_MAX},
     protocol::{head_checks, request_target::TargetError},
+    request::{
+        context::has_grpc_content,
+        rejection::{PathRefusal, Rejection, ResponseCut},
+        response_body::ResponseError,
+        send::forward::EndpointFault,
+    },
     telemetry::hints::Hint,
 };
 use config::{ByteSize, EndpointProtocol, ListenerBounds, ListenerConfig, Route, format_duration};

@@ -1,4 +1,4 @@
-//! The hooks through which [`admit`](super::admit) gets outside state and reports its steps. For real requests the hooks have effects; for
+//! The hooks through which [`admit`](crate::request::admit) gets outside state and reports its steps. For real requests the hooks have effects; for
 //! `explain` and `diff --impact` they only record the steps.
 
 use crate::{
@@ -10,11 +10,13 @@ use crate::{
     },
     protocol::incoming_body::IncomingBody,
     request::{
-        conditions::ExpressionUse,
+        admit::{
+            conditions::ExpressionUse,
+            identify::{self, MatchedRequest, PendingIdentity},
+            limits::{KeyInputs, LimitResult},
+            places::PlaceVerdict,
+        },
         head::CheckedRequest,
-        identify::{self, MatchedRequest, PendingIdentity},
-        limits::{KeyInputs, LimitResult},
-        places::PlaceVerdict,
         rejection::{CredentialRefusal, Rejection},
         sampling::RoutedRequest,
     },

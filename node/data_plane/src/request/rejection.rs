@@ -32,7 +32,10 @@ use crate::{
         transcoding::{BadAnswer, CallRefusal},
     },
     queues::QueueRefusal,
-    request::{RequestContext, ResponseBody, api_version::VersionError, limits::RateLimitFields},
+    request::{
+        RequestContext, ResponseBody,
+        admit::{api_version::VersionError, limits::RateLimitFields},
+    },
 };
 use actors::{
     credentials::{identity::AccessDenial, session::SessionFault, webhook::SignatureRefusal},

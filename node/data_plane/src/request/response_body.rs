@@ -9,7 +9,12 @@ use self::{upstream_body::CompressedBody, watched_body::SharedBody};
 use crate::{
     bodies::{copy::BodyWatcher, stream_usage::UsageFilter},
     outbound::request_body::UploadStatus,
-    request::{RequestContext, compression::Compressor, connection_timer::has_fired, grpc_call::TranslatedBody, login::logout_of},
+    request::{
+        RequestContext,
+        connection_timer::has_fired,
+        features::{grpc_call::TranslatedBody, login::logout_of},
+        finish::compression::Compressor,
+    },
 };
 use bytes::Bytes;
 use http::Method;

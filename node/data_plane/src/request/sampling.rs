@@ -10,7 +10,7 @@ use crate::{
         caller_address::{ConnectionFacts, Scheme, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
         request_target::{query_values, unescape},
     },
-    request::{Arrival, CheckedRequest, RequestContext, environment::RequestEnvironment, identify},
+    request::{Arrival, CheckedRequest, RequestContext, admit::identify, environment::RequestEnvironment},
     telemetry::request_sample::{HIDDEN_PARAMETER, HiddenMatch, KeptHeaders, SampleSlot, SampledRequest},
 };
 use actors::credentials::api_keys::contains_api_key;

@@ -3,8 +3,11 @@
 //!
 //! Headers that only shoal or a trusted proxy may set have already been removed. No more data is saved than the request head contains.
 
-use super::{cookies::cookies, head::CheckedRequest};
-use crate::{live::snapshot::LiveRoute, protocol::request_target};
+use crate::{
+    live::snapshot::LiveRoute,
+    protocol::request_target,
+    request::{cookies::cookies, head::CheckedRequest},
+};
 use config::{AuthMethod, AuthProvider, Input, InputForm, InputValue, SentValue, ValueTemplatePart};
 use http::{HeaderMap, request::Parts};
 use std::sync::Arc;

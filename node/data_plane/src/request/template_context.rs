@@ -1,9 +1,8 @@
 //! Fills in the templates of a route: captures of the path, the client, the request's id and the like.
 
-use super::{rejection::Rejection, sent_values};
 use crate::{
     protocol::{caller_address::Scheme, request_target},
-    request::head::CheckedRequest,
+    request::{head::CheckedRequest, rejection::Rejection, sent_values},
     telemetry::request_id::RequestId,
 };
 use actors::credentials::identity::Identity;

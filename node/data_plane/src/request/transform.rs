@@ -9,7 +9,7 @@ use crate::{
     },
     request::{
         CheckedRequest, ResponseBody,
-        cache::ServiceHeaders,
+        features::cache::ServiceHeaders,
         rejection::Rejection,
         template_context::{TemplateContext, render_path},
     },

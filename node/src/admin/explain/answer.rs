@@ -3,7 +3,7 @@
 
 use super::ExplainedAnswer;
 use config::{ErrorPages, Route};
-use data_plane::request::{Admission, EarlyAnswer, files, links::LinkMap};
+use data_plane::request::{Admission, EarlyAnswer, answer::files, finish::links::LinkMap};
 
 /// Describes what the route's settings do to the response. `pages` are the route's error pages, or those for requests without a route.
 pub(super) fn of(decision: Option<&Admission<'_>>, route: Option<&Route>, pages: Option<&ErrorPages>) -> Vec<ExplainedAnswer> {

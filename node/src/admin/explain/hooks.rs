@@ -23,7 +23,7 @@ use data_plane::{
     protocol::{field_values::seconds_rounded_up, incoming_body::IncomingBody},
     request::{
         AdmitHooks, CheckedRequest, CredentialRefusal, ExpressionUse, GRANTED, KeyInputs, LimitResult, MatchedRequest, PendingIdentity,
-        PlaceVerdict, Rejection, cache::AcceptedCaller,
+        PlaceVerdict, Rejection, features::cache::AcceptedCaller,
     },
     telemetry::request_id::RequestId,
 };

@@ -7,6 +7,14 @@ const IDIOMS: [(&str, usize, &str); 3] =
     [(".filter(|_|", 6, "write `if`"), (".for_each(", 0, "write `for` or `if let`"), ("map_err(|_|", 167, "keep the cause in the error")];
 
 #[test]
+fn a_request_reaches_a_service_only_through_a_destination_of_its_route() {
+    let looks_up =
+        |text: &str| code(text).split(".service(").skip(1).any(|rest| !rest.starts_with(')')) || text.contains("snapshot.services");
+    let files = rust().filter(|file| file.path.starts_with("node/data_plane/src/request") && looks_up(&file.text));
+    none(files.map(|file| file.path.clone()).collect(), "add a `Way` to the route's destinations, and use `Snapshot::destination`");
+}
+
+#[test]
 fn dense_idioms_do_not_become_more() {
     let is_product =
         |path: &str| ["actors/", "cluster/", "config/", "node/"].iter().any(|folder| path.starts_with(folder)) && path.contains("/src/");

@@ -2,19 +2,21 @@
 
 mod symptoms;
 
-use crate::live::bans::StruckAt;
 use crate::{
     bodies::cost::Charge,
     cache::outcome::CacheOutcome,
-    live::snapshot::{LiveRoute, ReportSettings, Snapshot},
+    live::{
+        bans::StruckAt,
+        snapshot::{LiveRoute, ReportSettings, Snapshot},
+    },
     protocol::caller_address::Scheme,
     request::{
-        bans,
+        admit::bans,
         connection::ConnectionContext,
         context::tracing::RequestTracing,
-        forward::{Attempts, EndpointFault},
         hints,
         rejection::Rejection,
+        send::forward::{Attempts, EndpointFault},
     },
     telemetry::{
         access_log::{AccessLogLine, RequestRecord},

@@ -3,7 +3,7 @@
 use super::Rejection;
 use crate::{
     protocol::transcoding::{CallRefusal, ConnectForm, GrpcStatus, end_of_stream, error_json},
-    request::{RequestContext, ResponseBody, process::ImmediateStatus},
+    request::{RequestContext, ResponseBody, features::process::ImmediateStatus},
     telemetry::request_id::RequestId,
 };
 use bytes::Bytes;

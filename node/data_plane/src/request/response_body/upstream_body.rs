@@ -5,7 +5,12 @@ use crate::{
     bodies::{copy::BodyWatcher, stream_usage::UsageFilter},
     outbound::upstream::{UploadTask, Upstream, UpstreamH1, UpstreamStream},
     protocol::http2::ReceivedBody,
-    request::{cache::RelayedBody, compression::Compressor, files::FileBody, forward::CallBody, grpc_call::TranslatedBody, login::Logout},
+    request::{
+        answer::files::FileBody,
+        features::{cache::RelayedBody, grpc_call::TranslatedBody, login::Logout},
+        finish::compression::Compressor,
+        send::forward::CallBody,
+    },
 };
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};

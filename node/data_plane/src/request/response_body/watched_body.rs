@@ -3,7 +3,7 @@
 use super::{ResponseError, StreamedBody, UpstreamBody};
 use crate::request::{
     connection_timer::{StalledResponse, has_fired},
-    forward::InFlightGuard,
+    send::forward::InFlightGuard,
 };
 use bytes::Bytes;
 use cluster::lock;

@@ -1,0 +1,154 @@
+//! Resolves the action of a route for one request: under which path its service gets it, or where it is redirected to.
+
+use super::choice;
+use crate::{
+    bodies::fault::BodyFault,
+    cache::key::KeyWriter,
+    live::snapshot::{LiveAction, LiveDestination, LiveRoute},
+    protocol::request_target,
+    request::{
+        answer::redirect,
+        as_served::FieldNames,
+        features::{grpc_call, mcp, operation_list},
+        head::{Arrival, CheckedRequest},
+        hooks::AdmitHooks,
+        rejection::Rejection,
+        send::endpoint_cookie,
+        template_context::TemplateContext,
+        transform,
+    },
+};
+use actors::{credentials::identity::Identity, service::choice::Affinity};
+use config::{BalancePolicy, DirectResponse, RedirectAction, RouteRefusal, ValueTemplate, WHOLE_BODY_MAX};
+use http::{HeaderMap, HeaderValue, request::Parts, uri::PathAndQuery};
+
+/// The route's action for one request, with the redirect's `Location` or the service and path to forward to already chosen.
+pub enum ResolvedAction<'a> {
+    Respond(&'a DirectResponse),
+    Redirect(&'a RedirectAction, HeaderValue),
+    Files,
+    Forward(ForwardTarget<'a>),
+}
+
+pub struct ForwardTarget<'a> {
+    pub to: &'a LiveDestination,
+    /// The endpoint of the request's session, or the hash by which a hashing balancer chooses one.
+    pub(in crate::request) affinity: Affinity,
+    /// The path and query that the endpoint receives.
+    pub path: PathAndQuery,
+}
+
+impl ForwardTarget<'_> {
+    /// Returns how the request is bound to an endpoint. A cookie that names one takes the place of the hash.
+    #[inline]
+    pub fn endpoint(&self, live: &LiveRoute, headers: &HeaderMap, secret: impl FnOnce() -> Option<KeyWriter>) -> Affinity {
+        let Affinity::Prefer(_) = self.affinity else { return self.affinity };
+        // ingress-nginx ejects no pod, so its sessions outlast errors.
+        let bind = if live.route.matcher.is_of_ingress { Affinity::Hold } else { Affinity::Prefer };
+        endpoint_cookie::marked_endpoint(&self.to.service, headers, secret).map_or(self.affinity, bind)
+    }
+}
+
+impl ResolvedAction<'_> {
+    /// Whether the action reads the request body. If it does not, the body is discarded.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+    pub(in crate::request) fn reads_body(&self) -> bool {
+        match self {
+            Self::Forward(_) => true,
+            Self::Respond(_) | Self::Redirect(..) | Self::Files => false,
+        }
+    }
+}
+
+#[inline(always)]
+pub(in crate::request) fn resolve<'a>(
+    live: &'a LiveRoute,
+    chosen: Option<&'a LiveDestination>,
+    checked: &CheckedRequest<'_>,
+    identity: Option<&Identity>,
+    parts: &Parts,
+    arrival: &Arrival<'_, '_>,
+    hooks: &mut impl AdmitHooks,
+) -> Result<ResolvedAction<'a>, Rejection> {
+    let route = &live.route;
+    Ok(match &live.action {
+        LiveAction::Respond(respond) => match route.object_rules().and_then(|rules| rules.refusal.as_ref()) {
+            None => ResolvedAction::Respond(respond),
+            Some(RouteRefusal::NoRoute) => return Err(Rejection::NoRoute),
+            Some(RouteRefusal::InvalidRule(_)) => return Err(Rejection::InvalidRule),
+            Some(RouteRefusal::InvalidIngress(_)) => return Err(Rejection::InvalidIngress),
+        },
+        LiveAction::Redirect(redirect) => ResolvedAction::Redirect(redirect, redirect::location(redirect, route, checked)?),
+        LiveAction::Files => ResolvedAction::Files,
+        LiveAction::Forward(_) => {
+            let to = chosen.expect("a route that forwards has a service");
+            let mut target = forward_target(live, to, checked, identity, parts, (arrival.uri, arrival.declared_length), hooks)?;
+            if live.has_choice {
+                if let Some(list) = operation_list::own_answer(live, parts) {
+                    return Ok(ResolvedAction::Respond(list));
+                }
+                if let Some(session) = mcp::session(live, &parts.headers, hooks)? {
+                    target.affinity = Affinity::Require(session.endpoint);
+                }
+                let is_kept_whole = (live.fallback.is_some() || live.is_fallback) && choice::may_fail_over(checked, parts);
+                if is_kept_whole && arrival.declared_length.is_some_and(|length| length > WHOLE_BODY_MAX) {
+                    return Err(BodyFault::TooLarge.into());
+                }
+            }
+            ResolvedAction::Forward(target)
+        }
+    })
+}
+
+#[inline(always)]
+pub(in crate::request) fn forward_target<'a>(
+    live: &'a LiveRoute,
+    to: &'a LiveDestination,
+    checked: &CheckedRequest<'_>,
+    identity: Option<&Identity>,
+    parts: &Parts,
+    (uri, declared_length): (&http::Uri, Option<u64>),
+    hooks: &mut impl AdmitHooks,
+) -> Result<ForwardTarget<'a>, Rejection> {
+    let route = &live.route;
+    let keys = checked.key_inputs(&parts.headers, route, identity);
+    if to.share.as_ref().is_some_and(|share| share.is_refused) {
+        return Err(Rejection::InvalidRule);
+    }
+    let service = &to.service;
+    let affinity = match &service.service.balance {
+        BalancePolicy::Hash { key, .. } => match route.object_rules().and_then(|rules| rules.hash_by.as_ref()) {
+            Some(by) => hash_of(&TemplateContext { route, checked, identity, request_id: hooks.request_id() }, by),
+            None => keys.hash_part(key),
+        },
+        BalancePolicy::Cookie { name, .. } => {
+            Some(endpoint_cookie::number(&parts.headers, name, service, live.sides().len() > 1, || hooks.random_u64()))
+        }
+        BalancePolicy::PeakEwma | BalancePolicy::RoundRobin | BalancePolicy::LeastRequests => None,
+    };
+    transform::check_upgrade(checked, &parts.method, route)?;
+    let template = TemplateContext { route, checked, identity, request_id: hooks.request_id() };
+    let mut path = transform::upstream_path(&template, uri)?;
+    if service.methods.is_some()
+        && route.request.has_query_edits()
+        && let Some(names) = FieldNames::of(live, checked, &parts.method)
+    {
+        path = names.without_other_names(route, path);
+    }
+    if transform::wants_raw_query(service, route, checked)
+        && let Some(sent) = uri.query()
+    {
+        path = request_target::with_raw_query(path, sent).map_err(|_| Rejection::BadTarget("the query is not valid"))?;
+    }
+    if let Err(too_large) = transform::check_declared_length(route, declared_length)
+        && !grpc_call::is_exempt_from_max_body(route, service, parts, &path)
+    {
+        return Err(too_large);
+    }
+    Ok(ForwardTarget { to, affinity: Affinity::preferring(affinity), path })
+}
+
+#[cold]
+fn hash_of(context: &TemplateContext<'_>, template: &ValueTemplate) -> Option<u64> {
+    context.render(template).map(|text| cluster::stable_hash(&[text.as_bytes()]))
+}

@@ -1,0 +1,55 @@
+//! Verifies the signature of a webhook's body.
+//!
+//! This is part of authentication, so no limit, cache, queue or action attributes an unverified request to the sender. The body is put back
+//! unchanged, and later steps read it like any other.
+
+use super::refusal::{IdentityRefusal, signature_refusal};
+use crate::{
+    live::auth::HeaderEdit,
+    request::{CheckedRequest, RequestContext, features::bodies},
+};
+use actors::credentials::{
+    identity::Identity,
+    webhook::{SignatureRefusal, SignedHead, WebhookVerifier},
+};
+use bytes::Bytes;
+use config::{AuthProvider, SVIX_SIGNATURE};
+use http::{HeaderName, request::Parts};
+use std::{sync::Arc, time::SystemTime};
+
+/// The longest body that is hashed on a worker thread, in bytes. A longer one is hashed on another thread.
+const QUICK_MAX: usize = 128 << 10;
+
+/// Reads the signature headers of a webhook, and refuses what can be refused before the body is read.
+pub(super) fn read_head(
+    verifier: &WebhookVerifier,
+    parts: &Parts,
+    checked: &CheckedRequest<'_>,
+    now: SystemTime,
+) -> Result<SignedHead, IdentityRefusal> {
+    let head = verifier.read_head(&parts.headers, now).map_err(signature_refusal)?;
+    if checked.head.upgrade.is_some() {
+        return Err(signature_refusal(SignatureRefusal::Malformed("a signature does not cover the messages of a WebSocket")));
+    }
+    Ok(head)
+}
+
+/// Copies the `svix-id` header of a verified webhook to its standard name, `webhook-id`. The webhook then has the same id whether it is
+/// sent with Svix's header names or with the standard ones.
+pub(super) fn standard_id(provider: &AuthProvider, parts: &Parts) -> Option<HeaderEdit> {
+    provider.headers().find(|name| **name == SVIX_SIGNATURE)?;
+    Some(HeaderEdit::AddIfAbsent(HeaderName::from_static("webhook-id"), parts.headers.get("svix-id")?.clone()))
+}
+
+pub(super) async fn verify(
+    verifier: &Arc<WebhookVerifier>,
+    head: SignedHead,
+    body: Bytes,
+    context: &RequestContext,
+) -> Result<Arc<Identity>, IdentityRefusal> {
+    if body.len() <= QUICK_MAX {
+        return verifier.verify(&head, &body).map_err(signature_refusal);
+    }
+    let verifier = verifier.clone();
+    bodies::run_apart(move || verifier.verify(&head, &body), context).await.map_err(signature_refusal)
+}

@@ -1,0 +1,167 @@
+//! Lets a `transparent` route, which passes requests on as sent, have the parts of a request head that the strict checks refuse or remove.
+//!
+//! The head is checked before its route is known. So the check sets aside the parts that only a transparent route accepts, and after
+//! routing [`begin`] either restores them or refuses the request. The steps in between do not see those parts. `sent_path.rs` does the same
+//! for the path.
+
+use crate::{
+    live::snapshot::{LiveRoute, TransparentRoutes},
+    protocol::{
+        head_checks::{self, CheckedHead, RequestHeadError, Upgrade},
+        request_target::{self, NormalPath, TargetError},
+    },
+    request::{
+        answer::listener_pages::ListenerPage,
+        features::cors,
+        head::{Arrival, CheckedRequest},
+        hints,
+        hooks::AdmitHooks,
+        rejection::Rejection,
+    },
+};
+use config::{RoutingRequest, UnderscoreRule};
+use http::{HeaderMap, HeaderName, HeaderValue, request::Parts};
+
+#[derive(Default)]
+pub(crate) struct SetAside {
+    /// The rejection that the request gets unless its route is `transparent`, which relaxes the checks of the request head.
+    refusal: Option<Rejection>,
+    /// Why the path has no strict normal form.
+    pub(in crate::request) path_error: Option<TargetError>,
+    pub(in crate::request) underscored: Vec<(HeaderName, HeaderValue)>,
+}
+
+pub(in crate::request) type MaybeSetAside = Option<Box<SetAside>>;
+
+fn routes_of<'s>(arrival: &Arrival<'_, 's>) -> Option<&'s TransparentRoutes> {
+    arrival.snapshot.transparent.as_ref().filter(|routes| routes.are_at(&arrival.connection.listener.name))
+}
+
+/// Checks a request head again with the limits for `transparent` (pass-through) routes, after the listener's own limits have refused it.
+#[cold]
+pub(in crate::request) fn check_head(
+    error: RequestHeadError,
+    parts: &Parts,
+    arrival: &Arrival<'_, '_>,
+    aside: &mut MaybeSetAside,
+) -> Result<CheckedHead, Rejection> {
+    let refusal = Rejection::of_head(error, &parts.headers);
+    let settings = &arrival.connection.listener.transparent;
+    let checked = routes_of(arrival).and_then(|_| head_checks::check_head(parts, &settings.bounds, settings.underscores).ok());
+    let Some(head) = checked else { return Err(refusal) };
+    aside.get_or_insert_default().refusal = Some(refusal);
+    Ok(head)
+}
+
+/// Normalises a path leniently after strict normalisation has failed, so that a `transparent` (pass-through) route can still match it.
+#[cold]
+pub(in crate::request) fn read_path(
+    error: TargetError,
+    arrival: &Arrival<'_, '_>,
+    aside: &mut MaybeSetAside,
+) -> Result<NormalPath<'static>, Rejection> {
+    let aside = aside.get_or_insert_default();
+    let refusal = aside.refusal.get_or_insert_with(|| error.into());
+    aside.path_error = Some(error);
+    routes_of(arrival).ok_or_else(|| refusal.clone())?;
+    Ok(request_target::normalise_leniently(arrival.uri.path())?)
+}
+
+/// Sets aside the headers with underscores in their names if the listener drops such headers. If it keeps them, only those are set aside
+/// that would be one of shoal's reserved headers with hyphens.
+#[cold]
+pub(in crate::request) fn take_underscored(headers: &mut HeaderMap, rule: UnderscoreRule, aside: &mut MaybeSetAside) {
+    let is_dropped = |name: &HeaderName| rule == UnderscoreRule::Drop && name.as_str().contains('_');
+    let taken = head_checks::take_underscored(headers, |name, hyphened, _| is_dropped(name) || head_checks::is_reserved(hyphened));
+    if !taken.is_empty() {
+        aside.get_or_insert_default().underscored = taken;
+    }
+}
+
+/// Refuses a request that has failed the strict checks of its head, unless it is for a `transparent` (pass-through) route. Built-in paths,
+/// logins and redirects then need not handle such requests.
+#[cold]
+pub(in crate::request) fn require_route(checked: &CheckedRequest<'_>, parts: &Parts, arrival: &Arrival<'_, '_>) -> Result<(), Rejection> {
+    let Some(refusal) = checked.set_aside.as_ref().and_then(|aside| aside.refusal.as_ref()) else { return Ok(()) };
+    let Arrival { connection, snapshot, .. } = arrival;
+    let table = snapshot.routing_table();
+    let routing = checked.routing_request(table, connection.listener, &parts.method, &parts.headers);
+    let is_transparent = |method| table.find(&RoutingRequest { method, ..routing }, &mut ()).is_some_and(|route| route.transparent);
+    let is_page = ListenerPage::of(checked, connection.listener, &snapshot.gateway.tokens).is_some();
+    let asked_about = cors::preflight_method(parts);
+    let is_taken = !is_page && (is_transparent(&parts.method) || asked_about.as_ref().is_some_and(is_transparent));
+    if is_taken { Ok(()) } else { Err(refusal.clone()) }
+}
+
+/// Gives a `transparent` (pass-through) route the parts of the request head that the strict checks have set aside, or refuses the request.
+/// To be called as soon as the route is known, so that its rules see the request that its endpoint gets.
+#[inline(always)]
+pub(in crate::request) fn begin(
+    live: &LiveRoute,
+    checked: &mut CheckedRequest<'_>,
+    parts: &mut Parts,
+    arrival: &Arrival<'_, '_>,
+    hooks: &mut impl AdmitHooks,
+) -> Result<(), Rejection> {
+    if live.route.transparent || checked.set_aside.is_some() || checked.head.offers_other_upgrade() || checked.head.has_underscores() {
+        return give_back(live, checked, parts, arrival, hooks);
+    }
+    Ok(())
+}
+
+#[inline(never)]
+fn give_back(
+    live: &LiveRoute,
+    checked: &mut CheckedRequest<'_>,
+    parts: &mut Parts,
+    arrival: &Arrival<'_, '_>,
+    hooks: &mut impl AdmitHooks,
+) -> Result<(), Rejection> {
+    let route = &live.route;
+    let listener = arrival.connection.listener;
+    if route.transparent {
+        hooks.route_is_transparent(&parts.headers);
+        if checked.head.offers_other_upgrade() {
+            checked.head.upgrade = Some(Upgrade::Other);
+        }
+    } else if checked.head.offers_other_upgrade() {
+        hooks.something_dropped(hints::of_dropped_upgrade());
+    }
+    if checked.head.has_underscores() {
+        let is_dropped = |name: &HeaderName| {
+            !name.as_str().contains('_') && !route.named_headers.contains(name) && imitates(name, live, checked.head.host(), arrival)
+        };
+        if let Some((name, _)) = head_checks::take_underscored(&mut parts.headers, |name, _, _| is_dropped(name)).first() {
+            hooks.something_dropped(hints::of_dropped_header(name, true, route));
+        }
+    }
+    let Some(aside) = &mut checked.set_aside else { return Ok(()) };
+    if let Some(refusal) = aside.refusal.take()
+        && !route.transparent
+    {
+        return Err(refusal);
+    }
+    let is_kept = route.underscores_at(listener) == UnderscoreRule::Keep;
+    let mut first_dropped = None;
+    for (name, value) in std::mem::take(&mut aside.underscored) {
+        let imitates = imitates(&name, live, checked.head.host(), arrival);
+        if is_kept && !imitates {
+            parts.headers.append(name, value);
+        } else {
+            first_dropped.get_or_insert((name, imitates));
+        }
+    }
+    if let Some((name, imitates)) = first_dropped {
+        hooks.something_dropped(hints::of_dropped_header(&name, imitates, route));
+    }
+    Ok(())
+}
+
+/// Whether this header, with its underscores read as hyphens as an endpoint may do, is one that shoal sets, removes or bases a decision on.
+fn imitates(name: &HeaderName, live: &LiveRoute, host: &str, arrival: &Arrival<'_, '_>) -> bool {
+    let hyphened = head_checks::hyphened(name);
+    head_checks::is_reserved(&hyphened)
+        || HeaderName::try_from(&hyphened).is_ok_and(|other| live.route.named_headers.contains(&other))
+        || routes_of(arrival).is_some_and(|routes| routes.decides_by(&hyphened, host))
+        || live.is_mcp && hyphened.starts_with("mcp-")
+}

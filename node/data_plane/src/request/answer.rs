@@ -1,0 +1,10 @@
+//! Answers a request without asking a service.
+
+pub(super) mod caller_body;
+pub(super) mod early_answer;
+pub mod enqueue;
+pub mod files;
+pub(super) mod listener_pages;
+pub(super) mod redirect;
+pub mod token_service;
+pub(super) mod unparsed_head;

@@ -1,0 +1,109 @@
+//! Predicts what the cache would do with a request, for `shoal explain`. It has no side effects.
+
+use super::{
+    key::{AcceptedCaller, KeyedRequest, template_context},
+    lookup::Lookup,
+};
+use crate::{
+    cache::{
+        ResponseCache,
+        directives::RequestDirectives,
+        fetches::FetchFailure,
+        key::KeyWriter,
+        outcome::{CacheResult, NotStored},
+        reuse::{ResponseAge, Reuse},
+    },
+    protocol::head_checks,
+    request::{AdmittedRequest, Arrival, ResolvedAction, admit::identify::remove_credentials},
+    telemetry::request_id::RequestId,
+};
+use actors::credentials::api_keys::ApiKeyRegistry;
+use http::request::Parts;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+#[derive(Default)]
+pub struct CacheProspect {
+    /// The result that the cache would report. `None` if the route has no cache.
+    pub result: Option<CacheResult>,
+    /// Why the request bypasses the cache, or why the last response to it was not stored.
+    pub not_stored: Option<NotStored>,
+    /// Whether the request has a credential that is not in the cache key, so that only a response with `Cache-Control: public` may be
+    /// stored or used for it.
+    pub needs_public: bool,
+    pub key: Option<u128>,
+    /// The seconds for which the stored response stays fresh.
+    pub ttl: Option<i64>,
+    pub tags: Vec<String>,
+    /// The cache tags that the request purges if it succeeds.
+    pub purges: Vec<String>,
+}
+
+/// Predicts what the cache would do with a request. `cache` is `None` if there is no running node to ask. `silence` is how long a region of
+/// the cluster has been unreachable.
+pub fn prospect(
+    admitted: &AdmittedRequest<'_>,
+    (parts, arrival): (&Parts, &Arrival<'_, '_>),
+    (accepted, keys): (&[AcceptedCaller], &ApiKeyRegistry),
+    cache: Option<&ResponseCache>,
+    silence: Duration,
+    now: Instant,
+) -> CacheProspect {
+    let live = admitted.live_route;
+    let request_id = RequestId::new(UNIX_EPOCH, [0, 0]);
+    let template = template_context(admitted, &request_id);
+    let mut prospect = CacheProspect::default();
+    if super::is_write(&parts.method, &live.route) {
+        prospect.purges = live.route.purge.iter().filter_map(|tag| template.render(tag)).collect();
+    }
+    let (Some(route), ResolvedAction::Forward(target)) = (&live.cache, &admitted.action) else { return prospect };
+    prospect.result = Some(CacheResult::Bypass);
+    if !super::takes(live, &parts.method) {
+        return CacheProspect { not_stored: Some(NotStored::Method), ..prospect };
+    }
+    prospect.tags = route.policy.tags.iter().filter_map(|tag| template.render(tag)).collect();
+    let mut headers = parts.headers.clone();
+    let service = &*target.to.service;
+    head_checks::strip_request(&mut headers, &admitted.checked.head);
+    remove_credentials(&mut headers, live, accepted.last().map(|(index, _)| *index), keys);
+    crate::request::transform::keep_listed_headers(&mut headers, live, None);
+    for (name, value) in admitted.identity.iter().flat_map(|it| it.header_fields()) {
+        headers.append(name, value.clone());
+    }
+    if let Some(credentials) = &service.credentials {
+        credentials.replace(&mut headers);
+    }
+    template.edit_headers(&mut headers, &live.route.request.headers);
+    let keyed = KeyedRequest {
+        admitted,
+        service,
+        path: &target.path,
+        raw_query: None,
+        headers: &headers,
+        has_body: arrival.declared_length.is_some_and(|length| length > 0),
+        has_private_connection: false,
+        accepted,
+        service_headers: None,
+        gateway: &arrival.snapshot.gateway,
+        request_id: &request_id,
+    };
+    let key = match keyed.key(route, cache.map_or_else(KeyWriter::without_secret, |cache| cache.secret.load().writer()), || silence) {
+        Ok(key) => key,
+        Err(why) => return CacheProspect { not_stored: Some(why), ..prospect },
+    };
+    (prospect.result, prospect.needs_public) = (Some(CacheResult::Miss), key.needs_public);
+    let Some(cache) = cache else { return prospect };
+    let found = Lookup::new(cache, route, key).without_use().find(&headers, || headers.clone(), now);
+    prospect.key = Some(found.key.key);
+    if let Some(FetchFailure::Unstorable(why)) = cache.fetches.last_failure(found.key, now) {
+        prospect.not_stored = why;
+    }
+    if let Some(age) = found.usable.map(|usable| ResponseAge::of(&usable, now)) {
+        prospect.ttl = Some(age.ttl());
+        prospect.result = Some(match age.reuse(&RequestDirectives::of(&headers)) {
+            Reuse::Fresh => CacheResult::Hit,
+            Reuse::Stale => CacheResult::Stale,
+            Reuse::Validate => CacheResult::Miss,
+        });
+    }
+    prospect
+}

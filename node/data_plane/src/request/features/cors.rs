@@ -1,0 +1,103 @@
+//! Cross-origin requests of browsers (CORS, WHATWG Fetch section 3.2).
+//!
+//! A browser sends a preflight first, without credentials. shoal answers it without counting it against a limit. A page that may not call
+//! receives no CORS headers, which makes its browser refuse.
+
+use super::grpc_web::{EXPOSED, WebForm};
+use crate::{
+    live::snapshot::LiveRoute,
+    request::{answer::enqueue, response_body::ResponseBody},
+};
+use bytes::Bytes;
+use config::{CorsOrigin, CorsPolicy, Route, RouteAction, RoutingRequest, RoutingTable};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};
+
+/// The method that a preflight asks about; `None` for other requests.
+#[inline]
+pub(crate) fn preflight_method(parts: &Parts) -> Option<Method> {
+    if parts.method != Method::OPTIONS || !parts.headers.contains_key(header::ORIGIN) {
+        return None;
+    }
+    Method::from_bytes(parts.headers.get(header::ACCESS_CONTROL_REQUEST_METHOD)?.as_bytes()).ok()
+}
+
+/// Whether a preflight is forwarded to the endpoint of `route`, which it asks about. The route must not enforce credentials, which a
+/// preflight never has, and no other route may name `OPTIONS` for this path.
+pub(crate) fn forwards_preflight(route: &Route, table: &RoutingTable, preflight: &RoutingRequest<'_>) -> bool {
+    let is_named = || table.find(preflight, &mut ()).is_some_and(|other| other.matcher.methods.contains(&Method::OPTIONS));
+    !route.protection().needs_credentials() && matches!(route.action, RouteAction::Forward(_)) && !is_named()
+}
+
+pub(crate) fn preflight_response(cors: &CorsPolicy, headers: &HeaderMap, method: &Method) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::whole(Bytes::new()));
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    let response_headers = response.headers_mut();
+    response_headers
+        .append(header::VARY, HeaderValue::from_static("origin, access-control-request-method, access-control-request-headers"));
+    let Some(allowed) = allowed(cors, headers.get(header::ORIGIN)) else { return response };
+    response_headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
+    let methods = if cors.methods.is_empty() { method.to_string() } else { cors.methods.join(", ") };
+    if let Ok(methods) = HeaderValue::try_from(methods) {
+        response_headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
+    }
+    // Browsers allow GET, HEAD and POST whatever the list says, but not the headers that they have asked for.
+    if !cors.allows_method(method) {
+        return response;
+    }
+    let fields = if cors.headers.is_empty() { headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned() } else { None };
+    if let Some(fields) = fields.or_else(|| joined(&cors.headers)) {
+        response_headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, fields);
+    }
+    response_headers.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from(cors.max_age.as_secs()));
+    allow_credentials(cors, response_headers);
+    response
+}
+
+/// Replaces the endpoint's CORS headers by those of the route's policy.
+pub(crate) fn add_headers(live: &LiveRoute, origin: Option<&HeaderValue>, method: &Method, response: &mut Response<ResponseBody>) {
+    let Some(cors) = &live.route.cors else { return };
+    let headers = response.headers_mut();
+    headers.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
+    if !cors.keeps_endpoint_headers {
+        headers.remove(header::ACCESS_CONTROL_ALLOW_CREDENTIALS);
+        headers.remove(header::ACCESS_CONTROL_EXPOSE_HEADERS);
+    }
+    if !cors.origins.contains(&CorsOrigin::Any) {
+        headers.append(header::VARY, HeaderValue::from_static("origin"));
+    }
+    let Some(allowed) = allowed(cors, origin) else { return };
+    if method != Method::OPTIONS && !cors.allows_method(method) {
+        return;
+    }
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
+    let mut exposed: Vec<HeaderName> = cors.expose.to_vec();
+    if WebForm::of(headers).is_some() {
+        exposed.extend(EXPOSED);
+    }
+    if live.route.enqueue.is_some() {
+        exposed.extend(enqueue::EXPOSED);
+    }
+    if let Some(fields) = joined(&exposed) {
+        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, fields);
+    }
+    allow_credentials(cors, headers);
+}
+
+/// Returns the value of `Access-Control-Allow-Origin`, or `None` if the CORS policy does not allow this origin.
+fn allowed(cors: &CorsPolicy, origin: Option<&HeaderValue>) -> Option<HeaderValue> {
+    if cors.origins.contains(&CorsOrigin::Any) {
+        return Some(HeaderValue::from_static("*"));
+    }
+    origin.filter(|origin| origin.to_str().is_ok_and(|origin| cors.allows(origin))).cloned()
+}
+
+fn allow_credentials(cors: &CorsPolicy, headers: &mut HeaderMap) {
+    if cors.credentials {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+    }
+}
+
+fn joined(names: &[HeaderName]) -> Option<HeaderValue> {
+    let names: Vec<&str> = names.iter().map(HeaderName::as_str).collect();
+    (!names.is_empty()).then(|| HeaderValue::try_from(names.join(", ")).ok()).flatten()
+}

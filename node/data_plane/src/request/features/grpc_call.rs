@@ -1,0 +1,332 @@
+//! Translates a request into a gRPC call if its service is configured for that. `transcoding` decides what is sent to the endpoint, and
+//! `response` decides what the caller gets back.
+
+mod response;
+mod translated_body;
+
+pub(in crate::request) use response::{finish, is_open};
+pub(crate) use translated_body::TranslatedBody;
+
+use super::grpc_web::WebForm;
+use crate::{
+    live::{
+        grpc_methods::GrpcMethods,
+        snapshot::{LiveRoute, LiveService},
+    },
+    outbound::request_body::{ReplayBuffer, UploadBody, UploadStatus},
+    protocol::{
+        header_map::remove_all,
+        transcoding::{self, BadAnswer, CallRefusal, ConnectCall, ConnectForm, GrpcCall, RequestStream, StreamForm, Transcoder},
+    },
+    request::{
+        RequestContext,
+        rejection::Rejection,
+        response_body::ResponseError,
+        send::{
+            forward::{AttemptBody, UpstreamRequest},
+            outgoing::Outgoing,
+            prepare::PreparedAction,
+        },
+    },
+    telemetry::request_id::RequestId,
+};
+use bytes::{Bytes, BytesMut};
+use config::{Route, VersionSource};
+use http::{Extensions, HeaderName, HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
+use http_body::Body;
+use std::{future::poll_fn, pin::Pin, sync::Arc, time::Duration};
+
+const TIMEOUT: &str = "grpc-timeout";
+
+/// The size limit of a gRPC-Web request in base64, which is buffered until all of it has come.
+const WEB_TEXT_MAX: usize = 16 << 20;
+
+/// A translated gRPC call whose response is still to come.
+pub(in crate::request) enum PendingCall {
+    Json(JsonCall),
+    Connect(ConnectCall),
+    /// A gRPC-Web call from a web page, which cannot read trailers.
+    Web(WebForm),
+}
+
+/// A gRPC call that was translated from a JSON request.
+pub(in crate::request) struct JsonCall {
+    call: GrpcCall,
+    /// The form in which the caller gets a stream of messages. `None` if the method sends one message.
+    stream: Option<StreamForm>,
+    is_head: bool,
+}
+
+/// A request that is being translated into a gRPC call, with its route and the methods of its service.
+struct CallRequest<'a> {
+    methods: &'a GrpcMethods,
+    service: &'a LiveService,
+    live: &'a LiveRoute,
+    request: &'a mut UpstreamRequest,
+    context: CallContext<'a>,
+}
+
+/// The parts of a request's context that are needed to translate it into a gRPC call, and the response back.
+#[derive(Clone, Copy)]
+pub(in crate::request) struct CallContext<'a> {
+    /// The configured APIs. Only the translation of the request needs them.
+    pub(in crate::request) apis: &'a [Arc<config::ApiConfig>],
+    pub(in crate::request) upload: Option<&'a Arc<UploadStatus>>,
+    pub(in crate::request) request_id: &'a RequestId,
+}
+
+impl<'a> CallContext<'a> {
+    fn of(context: &'a RequestContext) -> Self {
+        Self { apis: &[], upload: context.attempts.upload.as_ref(), request_id: context.request_id() }
+    }
+}
+
+/// Whether the request goes to a service with `grpc`.
+#[inline]
+pub(in crate::request) fn is_wanted(action: &PreparedAction<'_>) -> bool {
+    matches!(action, PreparedAction::Forward(forward) if forward.to.service().methods.is_some())
+}
+
+/// Translates the request into a gRPC call. Waits until the whole body has come, unless its messages can be translated as they arrive.
+pub(in crate::request) async fn begin(
+    action: &mut PreparedAction<'_>,
+    parts: &mut Parts,
+    context: &RequestContext,
+) -> Result<(), Rejection> {
+    let PreparedAction::Forward(forward) = action else { return Ok(()) };
+    let context = CallContext { apis: &context.snapshot.gateway.apis, ..CallContext::of(context) };
+    if !transcoding::is_grpc_content(&forward.request.headers) {
+        forward.restore_call_headers();
+    }
+    let begun = begin_request(&forward.to, &mut forward.request, context, &mut parts.extensions).await;
+    forward.call = begun.inspect_err(|_| forward.return_headers(parts))?.map(Box::new);
+    Ok(())
+}
+
+/// Translates a request into a gRPC call. `None` if it is one already, or its service has no `grpc`. The form of a call by Connect is noted
+/// in `notes` for [`connect_form`], because its headers do not show it afterwards.
+pub(in crate::request) async fn begin_request(
+    to: &Outgoing<'_>,
+    request: &mut UpstreamRequest,
+    context: CallContext<'_>,
+    notes: &mut Extensions,
+) -> Result<Option<PendingCall>, Rejection> {
+    let Some(methods) = &to.service().methods else { return Ok(None) };
+    let mut call = CallRequest { methods, service: to.service(), live: to.route, request, context };
+    let transcoder = call.methods.transcoder();
+    let request = &*call.request;
+    let by_name = || transcoder.as_ref().and_then(|transcoder| transcoder.method(request.path.path()));
+    if transcoding::is_grpc_content(&request.headers) {
+        let form = WebForm::of(&request.headers);
+        let method = by_name();
+        if let Some(method) = method.filter(|method| form != Some(WebForm::Text) && method.takes_stream()) {
+            call.bound_each_message(method.message_max());
+        }
+        return match form {
+            Some(form) => call.begin_web(form).await.map(Some),
+            None => Ok(None),
+        };
+    }
+    if let Some(form) = ConnectForm::of(&request.method, &request.headers, request.path.query().unwrap_or_default()) {
+        let method = by_name();
+        if method.is_some() || matches!(call.methods, GrpcMethods::Unknown) {
+            notes.insert(form);
+            return call.begin_connect(form, method).await.map(Some);
+        }
+    }
+    if matches!(call.methods, GrpcMethods::Unknown) {
+        return Err(CallRefusal::Content("this service takes gRPC, gRPC-Web and binary Connect calls only".to_string()).into());
+    }
+    call.begin_json(&*transcoder.ok_or(Rejection::NoMethods)?).await.map(Some)
+}
+
+impl CallRequest<'_> {
+    async fn begin_json(mut self, transcoder: &Transcoder) -> Result<PendingCall, Rejection> {
+        let call = transcoder.find(&self.request.method, &self.request.path).inspect_err(|why| {
+            // The service may have got new methods.
+            if let (CallRefusal::Path, Some(methods)) = (why, self.methods.reflected()) {
+                methods.ask_again();
+            }
+        })?;
+        let target = self.request.path.clone();
+        let headers = &self.request.headers;
+        let query = target.query().unwrap_or_default();
+        let content_type = headers.get(header::CONTENT_TYPE).cloned();
+        let call = if query.is_empty() { call } else { call.with_route_parameters(self.version_parameters()) };
+        let stream = call.stream_form(headers);
+        let is_head = self.request.method == Method::HEAD;
+        if headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
+            return Err(CallRefusal::Content("the body has a Content-Encoding; send it without one".to_string()).into());
+        }
+        if call.takes_stream() && !matches!(self.request.body, AttemptBody::Empty) {
+            self.translate(call.request_stream(query, content_type.as_ref())?, true);
+        } else {
+            let body = self.read(call.message_max(), CallRefusal::TooLarge).await?;
+            self.send_whole(call.encode(&body, query, content_type.as_ref())?);
+        }
+        self.write_head(call.path().clone(), None);
+        Ok(PendingCall::Json(JsonCall { call, stream, is_head }))
+    }
+
+    /// Translates a Connect request into a gRPC call. `method` is `None` where the service has no definitions.
+    async fn begin_connect(mut self, form: ConnectForm, method: Option<GrpcCall>) -> Result<PendingCall, Rejection> {
+        let message_max = self.service.service.grpc.as_deref().map_or(0, transcoding::message_max);
+        let takes_stream = method.as_ref().is_some_and(GrpcCall::takes_stream);
+        let call = ConnectCall::new(form, (&self.request.method, &self.request.headers), method, message_max)?;
+        let timeout = transcoding::connect_timeout(&self.request.headers)?;
+        if form.is_stream {
+            self.translate(call.request_stream(&self.request.headers)?, takes_stream);
+        } else if self.request.method == Method::GET {
+            self.send_whole(call.encode_query(self.request.path.query().unwrap_or_default())?);
+        } else {
+            let body = self.read(message_max, CallRefusal::TooLarge).await?;
+            self.send_whole(call.encode_body(body, &self.request.headers)?);
+        }
+        remove_all(&mut self.request.headers, |name| name.as_str().starts_with("connect-"));
+        let path = PathAndQuery::try_from(self.request.path.path()).map_err(|_| CallRefusal::Path)?;
+        self.write_head(path, timeout);
+        Ok(PendingCall::Connect(call))
+    }
+
+    async fn begin_web(mut self, form: WebForm) -> Result<PendingCall, Rejection> {
+        if form == WebForm::Text {
+            // A page sends one message, so there is nothing to wait for behind it.
+            let body = self.read(WEB_TEXT_MAX, CallRefusal::TextTooLarge).await?;
+            self.send_whole(form.decode(body)?);
+            self.request.headers.remove(header::CONTENT_LENGTH);
+        }
+        let headers = &mut self.request.headers;
+        for name in [header::ACCEPT, header::ACCEPT_ENCODING] {
+            headers.remove(name);
+        }
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        Ok(PendingCall::Web(form))
+    }
+
+    /// The parameters in which callers name the version of the route's API.
+    fn version_parameters(&self) -> Vec<Arc<str>> {
+        let Some((name, _)) = self.live.version.as_deref() else { return Vec::new() };
+        let sources = self.context.apis.iter().filter(|api| api.name == *name).flat_map(|api| &api.sources);
+        sources.filter_map(|source| if let VersionSource::Query(name) = source { Some(name.clone()) } else { None }).collect()
+    }
+
+    /// Limits each message of an untranslated client stream to `message_max`, in place of the default `max_body`.
+    fn bound_each_message(&mut self, message_max: usize) {
+        if !self.live.route.is_max_body_written {
+            self.translate(RequestStream::unchanged(message_max), true);
+        }
+    }
+
+    /// Makes the upload translate and forward each message of the body as soon as it has come.
+    fn translate(&mut self, messages: RequestStream, is_client_stream: bool) {
+        let Some(mut upload) = self.request.take_body().into_unread() else { return };
+        if is_client_stream && !self.live.route.is_max_body_written {
+            upload.remove_size_limit();
+        }
+        upload.translate(messages);
+        self.request.body = AttemptBody::Once(Some(UploadBody::Once(upload)));
+    }
+
+    /// Reads the whole request body, up to `max` bytes. The limits for all bodies still apply.
+    async fn read(&mut self, max: usize, too_large: CallRefusal) -> Result<Bytes, Rejection> {
+        let mut body = self.request.take_body();
+        let mut whole = BytesMut::new();
+        while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
+            let rejection = || self.context.upload.and_then(|upload| Rejection::of_upload(upload));
+            let frame = frame.map_err(|_| rejection().unwrap_or(Rejection::CallerGone))?;
+            let data = frame.data_ref().map_or(&[][..], |data| data);
+            if whole.len() + data.len() > max {
+                return Err(too_large.into());
+            }
+            whole.extend_from_slice(data);
+        }
+        Ok(whole.freeze())
+    }
+
+    fn send_whole(&mut self, messages: Bytes) {
+        self.request.body = AttemptBody::Replayable(ReplayBuffer::whole(messages));
+    }
+
+    /// Writes the head of the gRPC call: replaces what describes the caller's body and the response that it expects. All other headers are
+    /// the metadata of the call. `timeout` is how long the caller has said that it waits.
+    fn write_head(self, path: PathAndQuery, timeout: Option<Duration>) {
+        let request = self.request;
+        // A call has no method of HTTP by which it could be told whether it may be repeated.
+        request.is_idempotent = matches!(request.method, Method::GET | Method::HEAD | Method::PUT | Method::DELETE);
+        (request.method, request.path, request.raw_path, request.query) = (Method::POST, path, None, None);
+        let headers = &mut request.headers;
+        remove_all(headers, |name| {
+            is_about_encoding(name) || matches!(name.as_str(), "content-encoding" | "accept" | "accept-encoding" | "range")
+        });
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        // Counted from the beginning of the request, as `forward` reads it.
+        let total = self.live.route.deadlines_at(&self.service.service).total;
+        if let Some(time) = total.into_iter().chain(timeout).min()
+            && (timeout.is_some() || !headers.contains_key(TIMEOUT))
+        {
+            headers.insert(TIMEOUT, timeout_value(time));
+        }
+    }
+}
+
+/// Whether a request is exempt from the route's `max_body`. It is if the route uses the default limit and the request calls a
+/// client-streaming gRPC method.
+pub(in crate::request) fn is_exempt_from_max_body(route: &Route, service: &LiveService, parts: &Parts, path: &PathAndQuery) -> bool {
+    if route.is_max_body_written {
+        return false;
+    }
+    let Some(transcoder) = service.methods.as_ref().and_then(GrpcMethods::transcoder) else { return false };
+    let by_rule = || if transcoding::is_grpc_content(&parts.headers) { None } else { transcoder.find(&parts.method, path).ok() };
+    transcoder.method(path.path()).or_else(by_rule).is_some_and(|call| call.takes_stream())
+}
+
+/// Returns the kind of Connect protocol call, which decides the format of an error response. `None` if the caller does not use Connect.
+pub(in crate::request) fn connect_form(parts: &Parts, live: Option<&LiveRoute>) -> Option<ConnectForm> {
+    // A binary call need not say that it is one. Names of methods begin with a capital letter.
+    let looks_like_call = || {
+        let is_method = parts.uri.path().rsplit('/').next().is_some_and(|name| name.starts_with(|first: char| first.is_ascii_uppercase()));
+        is_method && live.is_some_and(|live| live.route.services().iter().any(|service| service.grpc.is_some()))
+    };
+    let shown = || ConnectForm::of(&parts.method, &parts.headers, parts.uri.query().unwrap_or_default());
+    parts.extensions.get().copied().or_else(|| shown().filter(|form| form.is_declared || looks_like_call()))
+}
+
+/// Whether a header describes the length or compression of gRPC messages, and so no longer applies once they are translated, in either
+/// direction.
+fn is_about_encoding(name: &HeaderName) -> bool {
+    matches!(name.as_str(), "content-length" | "grpc-encoding" | "grpc-accept-encoding")
+}
+
+/// Formats a duration as a `grpc-timeout` value, with at most eight digits.
+fn timeout_value(time: Duration) -> HeaderValue {
+    let text = match time.as_millis() {
+        millis @ ..100_000_000 => format!("{millis}m"),
+        _ => format!("{}S", time.as_secs().min(99_999_999)),
+    };
+    HeaderValue::from_str(&text).expect("digits and a letter are a value")
+}
+
+impl From<CallRefusal> for Rejection {
+    fn from(why: CallRefusal) -> Self {
+        Self::Call(why)
+    }
+}
+
+impl From<BadAnswer> for Rejection {
+    fn from(why: BadAnswer) -> Self {
+        Self::Answer(why)
+    }
+}
+
+/// Turns the error of a response into a rejection, if none of the response has been sent to the caller.
+impl From<ResponseError> for Rejection {
+    fn from(error: ResponseError) -> Self {
+        match error {
+            ResponseError::Broken(_) | ResponseError::CallerStalled | ResponseError::SignedOut => Self::BadGateway,
+            ResponseError::Idle => Self::FirstByteTimeout,
+            ResponseError::Deadline => Self::DeadlinePassed,
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Passes a request through its route's external processors in the configured order, and the response in reverse order.
+//!
+//! Processors see the parsed request head, without the credentials that are also withheld from the endpoint. Their changes are applied
+//! before the route's own edits. This file handles refusals and failures; `by_http` and `ext_proc` implement the two protocols for calling
+//! a processor.
+
+mod by_http;
+mod changes;
+mod connection;
+mod ext_proc;
+
+pub(in crate::request) use changes::{ProcessedHeaders, ProcessedPath};
+pub(in crate::request) use ext_proc::ImmediateStatus;
+
+use super::bodies;
+use crate::{
+    live::{auth::RefusedResponse, snapshot::LiveProcessor},
+    protocol::{head_checks, incoming_body::IncomingBody},
+    request::{
+        AdmittedRequest, Rejection, RequestContext, ResolvedAction, ResponseBody, admit::identify::remove_credentials, as_sent::Replaced,
+        finish::whole_response::Awaited,
+    },
+    telemetry::rule_notes::ProcessorResult,
+};
+use bytes::Bytes;
+use changes::ShownRequest;
+use config::{ProcessorFailure, ProcessorProtocol, ShownPart, WHOLE_BODY_MAX};
+use ext_proc::Stream;
+use http::{Response, header, request::Parts};
+use http_body::Body as _;
+use std::sync::Arc;
+
+/// The open gRPC streams to those external processors of a request that wait to be shown its response.
+#[derive(Default)]
+pub(in crate::request) struct OpenStreams(Vec<Stream>);
+
+impl OpenStreams {
+    pub(in crate::request) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether any external processor wants the response body. Processors in shadow mode are ignored, so that they do not affect the
+    /// request to the endpoint.
+    pub(in crate::request) fn want_body(&self) -> bool {
+        self.0.iter().any(|stream| stream.wants_response_body() && !stream.processor().config.is_shadow())
+    }
+}
+
+/// Why an external processor stops a request: it has answered itself, it has failed, or the body could not be read for it.
+enum Stop {
+    /// The processor has answered in the endpoint's place.
+    Answered(RefusedResponse),
+    /// The processor has not answered in time, or its answer is invalid.
+    Failed(String),
+    /// The body is too large to send to the external processor, or has broken off.
+    Unread(Rejection),
+}
+
+/// The parts of a request that an external processor can be shown, and may change.
+struct Asked<'r, 'a> {
+    admitted: &'r AdmittedRequest<'a>,
+    shown: &'r mut ShownRequest,
+    body: &'r mut IncomingBody,
+    replaced: &'r mut Replaced,
+}
+
+pub(in crate::request) async fn request(
+    awaited: &mut Option<Box<Awaited>>,
+    admitted: &mut AdmittedRequest<'_>,
+    parts: &mut Parts,
+    body: &mut IncomingBody,
+    context: &mut RequestContext,
+) -> Result<(), Rejection> {
+    let mut shown = shown_request(admitted, parts, context);
+    let mut streams = Vec::new();
+    let mut replaced = Replaced::default();
+    for name in admitted.live_route.route.processors() {
+        let processor = context.snapshot.processor(name).cloned().ok_or(Rejection::ProcessorFailed)?;
+        let asked = Asked { admitted, shown: &mut shown, body, replaced: &mut replaced };
+        let waits = match processor.config.protocol {
+            ProcessorProtocol::Http => by_http::ask(&processor, asked, context).await.map(|()| None),
+            ProcessorProtocol::ExtProc => Stream::show_request(&processor, asked, context).await,
+        };
+        let remark = shown.take_remark();
+        match waits {
+            Ok(Some(stream)) => streams.push(stream.with_remark(remark)),
+            ended => conclude(&processor, ended.map(|_| remark), Rejection::ProcessorFailed, context)?,
+        }
+    }
+    if matches!(body, IncomingBody::Whole(_)) {
+        // The caller has been told to go on.
+        parts.headers.remove(header::EXPECT);
+    }
+    if !streams.is_empty() {
+        awaited.get_or_insert_default().streams = OpenStreams(streams);
+    }
+    replaced.query = shown.has_new_target().then(|| admitted.checked.query.to_string());
+    if replaced.query.is_some() || replaced.body.is_some() {
+        parts.extensions.insert(replaced);
+    }
+    shown.apply(admitted, parts, context)
+}
+
+pub(in crate::request) async fn response(
+    open: OpenStreams,
+    response: &mut Response<ResponseBody>,
+    admitted: &AdmittedRequest<'_>,
+    context: &mut RequestContext,
+) -> Result<(), Rejection> {
+    for stream in open.0.into_iter().rev() {
+        let processor = stream.processor().clone();
+        let ended = stream.show_response(response, admitted, context).await;
+        conclude(&processor, ended, Rejection::ResponseUnprocessed, context)?;
+    }
+    Ok(())
+}
+
+/// Records an external processor's result in the metrics and for the log, and returns the rejection if the request must stop. If the
+/// processor has let the request pass, `ended` may hold a note for the log.
+fn conclude(
+    processor: &LiveProcessor,
+    ended: Result<Option<String>, Stop>,
+    on_failure: Rejection,
+    context: &mut RequestContext,
+) -> Result<(), Rejection> {
+    let config = &processor.config;
+    let (result, error, rejection) = match ended {
+        Ok(remark) => (ProcessorResult::Passed, remark, None),
+        Err(Stop::Answered(response)) => {
+            let details = ImmediateStatus::of(&response).and_then(|status| status.details.clone());
+            match config.is_shadow() {
+                true => (ProcessorResult::ShadowRefused, details, None),
+                false => (ProcessorResult::Refused, details, Some(Rejection::Processor(response))),
+            }
+        }
+        Err(Stop::Failed(why)) => {
+            let refuses = config.failure == ProcessorFailure::Refuse && !config.is_shadow();
+            (ProcessorResult::Failed, Some(why), refuses.then_some(on_failure))
+        }
+        Err(Stop::Unread(why)) => (ProcessorResult::Unread, Some(why.title().to_string()), Some(why)),
+    };
+    processor.count(result);
+    context.report.rules.get_or_insert_default().add_processor(&config.name, result, error);
+    rejection.map_or(Ok(()), Err)
+}
+
+fn shown_request(admitted: &AdmittedRequest<'_>, parts: &Parts, context: &RequestContext) -> ShownRequest {
+    let checked = &admitted.checked;
+    let mut headers = parts.headers.clone();
+    head_checks::strip_request(&mut headers, &checked.head);
+    remove_credentials(&mut headers, admitted.live_route, context.accepted_by, &context.connection.environment.keys);
+    headers.remove(header::EXPECT);
+    headers.extend(checked.head.authority.clone().map(|host| (header::HOST, host)));
+    for (name, value) in admitted.identity.iter().flat_map(|identity| identity.header_fields()) {
+        headers.insert(name, value.clone());
+    }
+    context.added_headers(checked).insert_into(&mut headers);
+    let separator = if checked.query.is_empty() { "" } else { "?" };
+    ShownRequest::new(parts.method.clone(), format!("{}{separator}{}", checked.path.text, checked.query), headers)
+}
+
+impl Asked<'_, '_> {
+    /// Whether the request has a body to send to an external processor. Only a request that is forwarded has one.
+    fn has_body(&self) -> bool {
+        matches!(self.admitted.action, ResolvedAction::Forward(_)) && !self.body.is_end_stream()
+    }
+
+    /// Reads the whole request body for a processor. `None` if there is none, or the processor is not shown it.
+    async fn whole_body(
+        &mut self,
+        processor: &Arc<LiveProcessor>,
+        part: ShownPart,
+        context: &mut RequestContext,
+    ) -> Result<Option<Bytes>, Stop> {
+        if part != ShownPart::Body || !self.has_body() {
+            return Ok(None);
+        }
+        let live = self.admitted.live_route;
+        let longest = self.body.size_hint().exact().or(live.route.max_body.map(|size| size.0));
+        if processor.config.is_shadow() && longest.is_none_or(|length| length > WHOLE_BODY_MAX) {
+            return Err(Stop::Failed("the body may be too large to show".into()));
+        }
+        bodies::read_in_place(self.body, live, context).await.map(Some).map_err(Stop::Unread)
+    }
+}

@@ -1,0 +1,56 @@
+//! Calls an external processor over plain HTTP with a copy of the request. A 2xx response lets the request pass, a 3xx or 4xx response is
+//! returned to the caller, and anything else counts as a failure of the processor.
+
+use super::{Asked, Stop, connection::Connection};
+use crate::{
+    live::{
+        auth::{self, HeaderEdit},
+        snapshot::LiveProcessor,
+    },
+    outbound::request_body::ReplayBuffer,
+    request::{RequestContext, ResponseBody, send::forward::AttemptBody},
+};
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode, header, uri::PathAndQuery};
+use http_body_util::{BodyExt as _, Limited};
+use std::sync::Arc;
+
+/// The maximum body size of a processor's refusal that is passed to the caller, in bytes. Every response of the processor is read up to
+/// this size, so that the connection can be reused.
+const ANSWER_MAX: usize = 64 << 10;
+
+pub(super) async fn ask(processor: &Arc<LiveProcessor>, mut asked: Asked<'_, '_>, context: &mut RequestContext) -> Result<(), Stop> {
+    let body = asked.whole_body(processor, processor.config.request, context).await?.filter(|body| !body.is_empty());
+    let mut headers = asked.shown.headers.clone();
+    match &body {
+        Some(body) => headers.insert(header::CONTENT_LENGTH, body.len().into()),
+        None => headers.remove(header::CONTENT_LENGTH),
+    };
+    let target = PathAndQuery::try_from(asked.shown.target.as_str()).map_err(|_| Stop::Failed("the target is too long".into()))?;
+    let body = body.map_or(AttemptBody::Empty, |body| AttemptBody::Replayable(ReplayBuffer::whole(body)));
+    let mut connection = Connection::new(processor, context.world());
+    connection.begin_to_wait();
+    let (head, body) = connection.send((asked.shown.method.clone(), target), headers, body).await?.into_parts();
+    // The status has decided, whatever becomes of the body.
+    let body = connection.in_time(read(body)).await.ok();
+    if head.status.is_success() {
+        return Ok(());
+    }
+    if head.status.is_server_error() || head.status == StatusCode::NOT_MODIFIED || head.status.as_u16() > 599 {
+        return Err(Stop::Failed(format!("status {}", head.status.as_u16())));
+    }
+    let is_passed_on =
+        |name| name != header::SERVER && (body.is_some() || ![header::CONTENT_TYPE, header::CONTENT_ENCODING].contains(&name));
+    let edits = head
+        .headers
+        .iter()
+        .filter(|(name, _)| is_passed_on((*name).clone()))
+        .map(|(name, value)| HeaderEdit::Add(name.clone(), value.clone()));
+    let mut headers = HeaderMap::new();
+    auth::edit_headers(&mut headers, edits.collect());
+    Err(Stop::Answered(auth::refusal(head.status, headers, body.unwrap_or_default(), context.method())))
+}
+
+async fn read(body: ResponseBody) -> Result<Bytes, Stop> {
+    Limited::new(body, ANSWER_MAX).collect().await.map(|whole| whole.to_bytes()).map_err(|error| Stop::Failed(error.to_string()))
+}

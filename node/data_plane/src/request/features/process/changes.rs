@@ -1,0 +1,290 @@
+//! Validates the changes that an external processor asks for by the same rules as a caller's request head, and applies them. Each change is
+//! applied completely or not at all.
+
+use crate::{
+    live::{
+        auth::{self, HeaderEdit},
+        snapshot::LiveRoute,
+    },
+    protocol::{
+        head_checks,
+        request_target::{self, NormalPath},
+    },
+    request::{
+        AdmittedRequest, CheckedRequest, Rejection, RequestContext, ResolvedAction, admit::routing, features::cache::ServiceHeaders,
+        template_context::TemplateContext, transform,
+    },
+};
+use actors::credentials::identity::Identity;
+use config::{ListenerConfig, UnderscoreRule};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts, uri::PathAndQuery};
+use proto::external_processor::{HeaderMutation, HeaderValueOption, header_value_option::HeaderAppendAction};
+use std::borrow::Cow;
+
+/// The most headers that one answer of an external processor may set or remove.
+const CHANGES_MAX: usize = 256;
+
+/// A request as the next external processor is shown it, with the changes of the processors before.
+pub(super) struct ShownRequest {
+    pub(super) method: Method,
+    /// The request's path and query.
+    pub(super) target: String,
+    pub(super) headers: HeaderMap,
+    changed: Vec<HeaderName>,
+    /// The normalised path and the query, if an external processor has changed the request target.
+    new_target: Option<(NormalPath<'static>, String)>,
+    /// A note for the log that says which change by the last external processor was ignored.
+    remark: Option<String>,
+}
+
+/// A request extension that holds the headers changed by processors, each with all its values.
+#[derive(Clone)]
+pub(in crate::request) struct ProcessedHeaders(Vec<(HeaderName, Vec<HeaderValue>)>);
+
+/// A request extension that holds the path which a processor has set.
+#[derive(Clone)]
+pub(in crate::request) struct ProcessedPath(NormalPath<'static>);
+
+/// A processor's header mutation whose names and values are valid.
+#[derive(Default)]
+pub(super) struct HeadChange {
+    edits: Vec<HeaderEdit>,
+    /// The names and new values of pseudo-headers, such as `:path`.
+    pseudo: Vec<(String, String)>,
+}
+
+impl HeadChange {
+    pub(super) fn read(mutation: Option<HeaderMutation>) -> Result<Self, String> {
+        let HeaderMutation { set_headers, remove_headers } = mutation.unwrap_or_default();
+        let mut change = Self::default();
+        if set_headers.len() + remove_headers.len() > CHANGES_MAX {
+            return Err(format!("it changes more than {CHANGES_MAX} headers"));
+        }
+        // Envoy's protocol has these ignored, here and in `add`.
+        for name in remove_headers.into_iter().filter(|name| !name.starts_with(':') && !name.eq_ignore_ascii_case("host")) {
+            change.edits.push(HeaderEdit::Remove(header_name(&name)?));
+        }
+        set_headers.into_iter().try_for_each(|option| change.add(option))?;
+        // Envoy needs a processor to correct the length. shoal does that itself.
+        change.edits.retain(|edit| edit.name() != header::CONTENT_LENGTH && *edit != HeaderEdit::Remove(header::TRANSFER_ENCODING));
+        Ok(change)
+    }
+
+    fn add(&mut self, option: HeaderValueOption) -> Result<(), String> {
+        let action = option.append_action();
+        let header = option.header.unwrap_or_default();
+        let value = if header.raw_value.is_empty() { header.value.as_bytes() } else { &header.raw_value };
+        if header.key.starts_with(':') {
+            self.pseudo.push((header.key.clone(), String::from_utf8_lossy(value).into_owned()));
+            return Ok(());
+        }
+        let name = header_name(&header.key)?;
+        if name == header::HOST {
+            self.pseudo.push((":authority".into(), String::from_utf8_lossy(value).into_owned()));
+        }
+        if name == header::HOST || name.as_str().starts_with("x-envoy") {
+            return Ok(());
+        }
+        let value =
+            HeaderValue::from_bytes(value.trim_ascii()).map_err(|_| format!("it gives `{name}` a value that no header can have"))?;
+        self.edits.push(match action {
+            _ if option.append.is_some_and(|append| append.value) => HeaderEdit::Add(name, value),
+            // Envoy replaces a header unless `append` is true, and the first of these is what is sent if nothing is said.
+            HeaderAppendAction::AppendIfExistsOrAdd | HeaderAppendAction::OverwriteIfExistsOrAdd => HeaderEdit::Set(name, value),
+            HeaderAppendAction::AddIfAbsent => HeaderEdit::AddIfAbsent(name, value),
+            HeaderAppendAction::OverwriteIfExists => HeaderEdit::SetIfPresent(name, value),
+        });
+        Ok(())
+    }
+
+    /// Returns the headers with the edits applied. A header that only shoal may write can only be set to its current value.
+    pub(super) fn applied_to(&self, headers: &HeaderMap) -> Result<HeaderMap, String> {
+        let changes = |edit: &&HeaderEdit| match edit {
+            HeaderEdit::Remove(name) => headers.contains_key(name),
+            HeaderEdit::Set(name, value) => !headers.get_all(name).iter().eq([value]),
+            HeaderEdit::Add(..) | HeaderEdit::AddIfAbsent(..) | HeaderEdit::SetIfPresent(..) => true,
+        };
+        let is_shoals = |name: &HeaderName| !head_checks::is_editable(name) || config::is_identity_header(&name.as_str().replace('_', "-"));
+        if let Some(edit) = self.edits.iter().filter(changes).find(|edit| is_shoals(edit.name())) {
+            return Err(format!("it changes `{}`, which only shoal may write", edit.name()));
+        }
+        let mut changed = headers.clone();
+        auth::edit_headers(&mut changed, self.edits.clone());
+        Ok(changed)
+    }
+
+    /// Returns the status and the headers of a response with the change applied.
+    pub(super) fn of_response(&self, mut status: StatusCode, headers: &HeaderMap) -> Result<(StatusCode, HeaderMap), String> {
+        for (name, value) in &self.pseudo {
+            match (&**name, value.parse()) {
+                (":status", Ok(new)) if new == status.as_u16() => {}
+                (":status", Ok(new)) if !status.is_informational() => status = final_status(new)?,
+                (":method" | ":authority" | ":scheme", _) => {}
+                _ => return Err(format!("it cannot give the response this `{}`", shortened(name))),
+            }
+        }
+        Ok((status, self.applied_to(headers)?))
+    }
+}
+
+pub(super) fn final_status(code: u16) -> Result<StatusCode, String> {
+    match StatusCode::from_u16(code) {
+        Ok(status) if (200..=599).contains(&code) => Ok(status),
+        _ => Err(format!("it answers with the status {code}")),
+    }
+}
+
+fn header_name(text: &str) -> Result<HeaderName, String> {
+    HeaderName::from_bytes(text.as_bytes()).map_err(|_| format!("`{}` is not a header that it can change", shortened(text)))
+}
+
+fn shortened(name: &str) -> String {
+    name.chars().take(64).flat_map(char::escape_default).collect()
+}
+
+impl ShownRequest {
+    pub(super) fn new(method: Method, target: String, headers: HeaderMap) -> Self {
+        Self { method, target, headers, changed: Vec::new(), new_target: None, remark: None }
+    }
+
+    pub(super) fn has_new_target(&self) -> bool {
+        self.new_target.is_some()
+    }
+
+    pub(super) fn take_remark(&mut self) -> Option<String> {
+        self.remark.take()
+    }
+
+    pub(super) fn change(&mut self, change: &HeadChange, admitted: &AdmittedRequest<'_>, listener: &ListenerConfig) -> Result<(), String> {
+        let route = &admitted.live_route.route;
+        let headers = change.applied_to(&self.headers)?;
+        let set = change.edits.iter().filter(|edit| !matches!(edit, HeaderEdit::Remove(_))).map(HeaderEdit::name);
+        if let Some(name) =
+            set.into_iter().find(|name| name.as_str().contains('_') && route.underscores_at(listener) != UnderscoreRule::Keep)
+        {
+            return Err(format!("it sets `{name}`, and the listener passes on no header with an underscore"));
+        }
+        let size = |headers: &HeaderMap| headers.iter().map(|(name, value)| (name.as_str().len() + value.len()) as u64).sum::<u64>();
+        let bounds = route.bounds_at(listener);
+        if headers.len() > bounds.head_count.max(self.headers.len()) || size(&headers) > bounds.head_size.0.max(size(&self.headers)) {
+            return Err("it makes the head larger than the listener allows".into());
+        }
+        let mut target = None;
+        for (name, value) in &change.pseudo {
+            let is_same = match &**name {
+                ":path" => *value == self.target,
+                ":method" => *value == self.method.as_str(),
+                ":scheme" => value == admitted.checked.origin.scheme.as_str(),
+                ":authority" => self.headers.get(header::HOST).is_some_and(|host| host == value),
+                _ => false,
+            };
+            match &**name {
+                _ if is_same => {}
+                ":path" => target = Some(read_target(value, admitted, listener).map_err(|why| format!("it sets a path that {why}"))?),
+                ":method" | ":scheme" | ":authority" => self.remark = Some(format!("its change of `{name}` is ignored")),
+                _ => return Err(format!("it cannot give the request a `{}`", shortened(name))),
+            }
+        }
+        if let Some((path, query)) = target {
+            self.target = format!("{}{}{query}", path.text, if query.is_empty() { "" } else { "?" });
+            self.new_target = Some((path, query));
+        }
+        self.headers = headers;
+        for name in change.edits.iter().map(HeaderEdit::name).filter(|name| head_checks::is_editable(name)) {
+            self.note_change(name);
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_length(&mut self, length: usize) {
+        self.headers.insert(header::CONTENT_LENGTH, length.into());
+        self.note_change(&header::CONTENT_LENGTH);
+    }
+
+    fn note_change(&mut self, name: &HeaderName) {
+        if !self.changed.contains(name) {
+            self.changed.push(name.clone());
+        }
+    }
+
+    /// Hands the external processors' changes to the steps that build the request for the endpoint. The route stays the one that was
+    /// chosen.
+    pub(super) fn apply(self, admitted: &mut AdmittedRequest<'_>, parts: &mut Parts, context: &RequestContext) -> Result<(), Rejection> {
+        let AdmittedRequest { checked, live_route: live, identity, action: ResolvedAction::Forward(target), .. } = admitted else {
+            return Ok(());
+        };
+        if let Some((path, query)) = self.new_target {
+            checked.query = query.into();
+            checked.is_key_removed = true;
+            let path = ProcessedPath(path);
+            target.path = path.for_endpoint(live, checked, identity.as_deref(), parts, context)?;
+            parts.extensions.insert(path);
+        }
+        if !self.changed.is_empty() {
+            // The response may depend on them, and a message in a queue needs them.
+            let told = self.changed.iter().filter(|name| **name != header::CONTENT_LENGTH && self.headers.contains_key(*name));
+            parts.extensions.get_or_insert_with(|| ServiceHeaders(Vec::new())).0.extend(told.cloned());
+            let values = |name: HeaderName| (name.clone(), self.headers.get_all(name).iter().cloned().collect());
+            parts.extensions.insert(ProcessedHeaders(self.changed.iter().cloned().map(values).collect()));
+        }
+        Ok(())
+    }
+}
+
+/// Parses and checks the path and query that a processor has set. The error is a phrase that follows "a path that" in a message.
+fn read_target(
+    text: &str,
+    admitted: &AdmittedRequest<'_>,
+    listener: &ListenerConfig,
+) -> Result<(NormalPath<'static>, String), &'static str> {
+    let (path, query) = text.split_once('?').unwrap_or((text, ""));
+    let route = &admitted.live_route.route;
+    let is_target =
+        text.len() as u64 <= route.bounds_at(listener).uri_size.0 && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
+    let path = match request_target::normalise(path) {
+        Ok(path) if is_target => path,
+        _ => return Err("no caller could send"),
+    };
+    routing::check_spelling(&path, route).map_err(|_| "the route refuses")?;
+    if route.operation.is_some() && path.text != admitted.checked.path.text {
+        return Err("may be that of another operation");
+    }
+    Ok((NormalPath { text: Cow::Owned(path.text.into_owned()), ..path }, request_target::escape_query(query).into_owned()))
+}
+
+impl ProcessedPath {
+    /// Applies the edits of `live` to this path, and to the query.
+    pub(in crate::request) fn for_endpoint(
+        &self,
+        live: &LiveRoute,
+        checked: &mut CheckedRequest<'_>,
+        identity: Option<&Identity>,
+        parts: &Parts,
+        context: &RequestContext,
+    ) -> Result<PathAndQuery, Rejection> {
+        checked.sent_path = None;
+        // The cache and its purges go on knowing the request by the caller's path.
+        let own = std::mem::replace(&mut checked.path, self.0.clone());
+        let template = TemplateContext { route: &live.route, checked, identity, request_id: context.request_id() };
+        let rewritten = transform::upstream_path(&template, &parts.uri);
+        checked.path = own;
+        rewritten
+    }
+}
+
+impl ProcessedHeaders {
+    pub(in crate::request) fn names(&self) -> impl Iterator<Item = &HeaderName> {
+        self.0.iter().map(|(name, _)| name)
+    }
+
+    /// Writes the headers that external processors have changed into `headers`, replacing their values. To be called after credentials and
+    /// hop-by-hop headers have been removed, so that a caller cannot get a processor's header removed with them.
+    pub(in crate::request) fn insert_into(&self, headers: &mut HeaderMap) {
+        for (name, values) in &self.0 {
+            headers.remove(name);
+            for value in values.iter() {
+                headers.append(name, value.clone());
+            }
+        }
+    }
+}

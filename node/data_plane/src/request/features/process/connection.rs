@@ -1,0 +1,92 @@
+//! Sends a request to an external processor's service. Failures count against the health of that service, never of the route's service.
+
+use super::Stop;
+use crate::{
+    live::snapshot::LiveProcessor,
+    request::{
+        ResponseBody,
+        send::{
+            forward::{self, AttemptBody, Attempts, ForwardContext},
+            outgoing::{Outgoing, OwnRequest},
+        },
+    },
+};
+use actors::service::{EndpointFailure, choice::Affinity};
+use cluster::World;
+use config::format_duration;
+use http::{HeaderMap, Method, Response, uri::PathAndQuery};
+use std::{sync::Arc, time::Duration};
+use tokio::time::{Instant, timeout_at};
+
+/// A request to an external processor's service. It counts as in flight at the endpoint until it is dropped.
+pub(super) struct Connection {
+    pub(super) processor: Arc<LiveProcessor>,
+    pub(super) world: Arc<dyn World>,
+    attempts: Attempts,
+    /// The deadline for the processor's next answer.
+    due: Instant,
+    timeout: Duration,
+}
+
+impl Connection {
+    pub(super) fn new(processor: &Arc<LiveProcessor>, world: &Arc<dyn World>) -> Self {
+        Self {
+            processor: processor.clone(),
+            world: world.clone(),
+            attempts: Attempts::default(),
+            due: world.now().into(),
+            timeout: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn begin_to_wait(&mut self) {
+        self.timeout = self.processor.config.timeout;
+        self.due = (self.world.now() + self.timeout).into();
+    }
+
+    /// Applies the timeout that a processor asks for, if it is within its `timeout_max`. Returns whether it is.
+    pub(super) fn wait_for(&mut self, wished: Duration) -> bool {
+        let is_granted = (Duration::from_millis(1)..=self.processor.config.timeout_max).contains(&wished);
+        if is_granted {
+            self.timeout = wished;
+            self.due = (self.world.now() + wished).into();
+        }
+        is_granted
+    }
+
+    /// Sends a request to the external processor. The request is treated as idempotent, so it is retried at another endpoint like a GET.
+    pub(super) async fn send(
+        &mut self,
+        (method, path): (Method, PathAndQuery),
+        headers: HeaderMap,
+        body: AttemptBody,
+    ) -> Result<Response<ResponseBody>, Stop> {
+        let to = Outgoing { route: &self.processor.route, destination: self.processor.service(), affinity: Affinity::None };
+        let mut request = to.build(OwnRequest { method, path, raw_query: None, headers, body, made_for: None });
+        request.is_idempotent = true;
+        let mut context = ForwardContext::own(&self.world, &mut self.attempts);
+        match timeout_at(self.due, forward::forward(&to, &mut request, &mut context)).await {
+            Ok(Ok(response)) => {
+                to.service().metrics.count_response(response.status());
+                Ok(response)
+            }
+            Ok(Err(why)) => Err(Stop::Failed(why.title().into())),
+            Err(_) => Err(self.late()),
+        }
+    }
+
+    pub(super) async fn in_time<T>(&mut self, work: impl Future<Output = Result<T, Stop>>) -> Result<T, Stop> {
+        timeout_at(self.due, work).await.unwrap_or_else(|_| Err(self.late()))
+    }
+
+    fn late(&mut self) -> Stop {
+        self.attempts.end(self.world.now(), true, Some(EndpointFailure::Timeout));
+        Stop::Failed(format!("no answer within {}", format_duration(self.timeout)))
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.attempts.end(self.world.now(), false, None);
+    }
+}

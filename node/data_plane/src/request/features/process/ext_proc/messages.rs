@@ -1,0 +1,180 @@
+//! Interprets the fields of `ext_proc` messages, as specified in Envoy's `external_processor.proto` and `processing_mode.proto`.
+
+use crate::{
+    live::auth::{self, RefusedResponse},
+    request::{
+        features::process::changes::{HeadChange, final_status},
+        transform::has_no_body,
+    },
+};
+use bytes::Bytes;
+use config::{ProcessorConfig, ShownPart};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use proto::{
+    external_processor as messages,
+    external_processor::{
+        CommonResponse, ImmediateResponse, ProcessingMode, ProtocolConfiguration,
+        body_mutation::Mutation,
+        common_response::ResponseStatus,
+        processing_mode::{BodySendMode, HeaderSendMode},
+        processing_response::Response as Answer,
+    },
+};
+use std::time::Duration;
+
+/// The most characters of the `details` in an external processor's `ImmediateResponse` that the access log takes.
+const DETAILS_MAX: usize = 200;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    RequestHead,
+    RequestBody,
+    ResponseHead,
+    ResponseBody,
+    ResponseTrailers,
+}
+
+/// The `ext_proc` processing mode: which parts of the request and response, besides the request head, an external processor is sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Modes {
+    pub(super) request_body: bool,
+    pub(super) response_head: bool,
+    pub(super) response_body: bool,
+    pub(super) response_trailers: bool,
+}
+
+/// The changes that an external processor asks for in one part of a request or response.
+#[derive(Default)]
+pub(super) struct Change {
+    pub(super) head: HeadChange,
+    pub(super) body: Option<Bytes>,
+    /// Whether the external processor wants no further message about this request or response.
+    pub(super) is_last: bool,
+}
+
+/// A response extension with the gRPC status and the `details` of an external processor's `ImmediateResponse`.
+#[derive(Clone)]
+pub(in crate::request) struct ImmediateStatus {
+    /// The gRPC status code for gRPC and Connect callers. They get the body of the processor's response as the status message.
+    pub(in crate::request) grpc: u32,
+    /// The processor's `details`, for the access log.
+    pub(in crate::request) details: Option<String>,
+}
+
+impl ImmediateStatus {
+    pub(in crate::request) fn of(response: &RefusedResponse) -> Option<&Self> {
+        response.extensions().get()
+    }
+}
+
+impl Modes {
+    pub(super) fn of(config: &ProcessorConfig) -> Self {
+        Self {
+            request_body: config.request == ShownPart::Body,
+            response_head: config.response != ShownPart::None,
+            response_body: config.response == ShownPart::Body,
+            response_trailers: false,
+        }
+    }
+
+    /// Applies an external processor's `mode_override` to the configured modes in `self`. `DEFAULT` keeps the configured mode. A body that
+    /// the processor wants streamed is sent in one message.
+    pub(super) fn overridden_by(self, mode: &ProcessingMode) -> Result<Self, String> {
+        let body = |number: i32| match BodySendMode::try_from(number) {
+            Ok(BodySendMode::None) => Ok(false),
+            Ok(BodySendMode::Streamed | BodySendMode::Buffered | BodySendMode::BufferedPartial) => Ok(true),
+            Ok(BodySendMode::FullDuplexStreamed) | Err(_) => {
+                Err("it asks for FULL_DUPLEX_STREAMED or GRPC, and bodies are shown only as a whole")
+            }
+        };
+        let fields = |mode, configured| if mode == HeaderSendMode::Default { configured } else { mode == HeaderSendMode::Send };
+        Ok(Self {
+            request_body: body(mode.request_body_mode)?,
+            response_head: fields(mode.response_header_mode(), self.response_head),
+            response_body: body(mode.response_body_mode)?,
+            response_trailers: fields(mode.response_trailer_mode(), self.response_trailers),
+        })
+    }
+
+    pub(super) fn to_message(self) -> ProtocolConfiguration {
+        let mode = |is_shown| if is_shown { BodySendMode::Buffered } else { BodySendMode::None }.into();
+        ProtocolConfiguration { request_body_mode: mode(self.request_body), response_body_mode: mode(self.response_body) }
+    }
+}
+
+impl Change {
+    pub(super) fn read(answer: Option<Answer>, part: Part) -> Result<Self, String> {
+        let common = match (part, answer) {
+            (Part::RequestHead, Some(Answer::RequestHeaders(it)))
+            | (Part::RequestBody, Some(Answer::RequestBody(it)))
+            | (Part::ResponseHead, Some(Answer::ResponseHeaders(it)))
+            | (Part::ResponseBody, Some(Answer::ResponseBody(it))) => it.response.unwrap_or_default(),
+            (Part::ResponseTrailers, Some(Answer::ResponseTrailers(it))) => {
+                CommonResponse { header_mutation: it.header_mutation, ..CommonResponse::default() }
+            }
+            _ => return Err("its answer is for a different message than the one that was sent".into()),
+        };
+        let is_replaced = common.status() == ResponseStatus::ContinueAndReplace;
+        let takes_body = is_replaced || matches!(part, Part::RequestBody | Part::ResponseBody);
+        let mutation = if takes_body { common.body_mutation.and_then(|it| it.mutation) } else { None };
+        let body = match mutation {
+            Some(Mutation::Body(body)) => Some(body),
+            Some(Mutation::ClearBody(true)) => Some(Bytes::new()),
+            Some(Mutation::StreamedResponse(_)) => {
+                return Err("it answers as for FULL_DUPLEX_STREAMED, and bodies are shown only as a whole".into());
+            }
+            Some(Mutation::ClearBody(false)) | None => None,
+        };
+        Ok(Self { head: HeadChange::read(common.header_mutation)?, body, is_last: is_replaced })
+    }
+}
+
+pub(super) fn wished_time(wish: messages::Duration) -> Option<Duration> {
+    Duration::from_secs(wish.seconds.try_into().ok()?).checked_add(Duration::from_nanos(wish.nanos.try_into().ok()?))
+}
+
+pub(super) fn fields(pseudo: &[(&str, Bytes)], headers: &HeaderMap) -> Option<messages::HeaderMap> {
+    let own = headers
+        .iter()
+        .filter(|(name, _)| **name != header::HOST)
+        .map(|(name, value)| (name.as_str(), Bytes::copy_from_slice(value.as_bytes())));
+    let all = pseudo.iter().cloned().chain(own).map(|(key, raw_value)| messages::HeaderValue {
+        key: key.into(),
+        value: String::new(),
+        raw_value,
+    });
+    Some(messages::HeaderMap { headers: all.collect() })
+}
+
+pub(super) fn immediate_response(own: ImmediateResponse, method: &Method) -> Result<RefusedResponse, String> {
+    // Envoy takes no status for 200.
+    let status = final_status(own.status.map_or(200, |status| u16::try_from(status.code).unwrap_or_default()))?;
+    let (status, mut headers) = HeadChange::read(own.headers)?.of_response(status, &HeaderMap::new())?;
+    let body = if has_no_body(status) { Bytes::new() } else { own.body };
+    if !body.is_empty() {
+        headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("text/plain"));
+    }
+    let lifetime: Vec<_> = headers.get_all(header::CACHE_CONTROL).iter().map(|value| (header::CACHE_CONTROL, value.clone())).collect();
+    let mut response = RefusedResponse::unwrap_or_clone(auth::refusal(status, headers, body, method));
+    if !lifetime.is_empty() {
+        response.headers_mut().remove(header::CACHE_CONTROL);
+        response.headers_mut().extend(lifetime);
+    }
+    response.extensions_mut().insert(ImmediateStatus {
+        grpc: own.grpc_status.map_or_else(|| grpc_status_of(status), |it| it.status),
+        details: (!own.details.is_empty()).then(|| own.details.chars().take(DETAILS_MAX).collect()),
+    });
+    Ok(response.into())
+}
+
+/// Maps an HTTP status to a gRPC status, by gRPC's `http-grpc-status-mapping.md`.
+fn grpc_status_of(status: StatusCode) -> u32 {
+    match status.as_u16() {
+        400 => 13,
+        401 => 16,
+        403 => 7,
+        404 => 12,
+        429 | 502..=504 => 14,
+        _ => 2,
+    }
+}

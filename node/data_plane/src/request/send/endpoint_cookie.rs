@@ -1,0 +1,106 @@
+//! The session affinity cookie, which keeps a caller on the same endpoint.
+//!
+//! Its value is a random number and a mark. The mark is a hash of the endpoint, keyed with the cluster's secret or, without a cluster, the
+//! secret in `state_dir`. So it reveals no address, and stays valid while other endpoints come and go. A node with another secret does not
+//! recognise the mark and hashes the number instead, which selects the same endpoint on all nodes. The number ends with a tag of the
+//! service, which keeps the caller on the same service of a traffic split.
+
+use super::prepare::PreparedForward;
+use crate::{
+    cache::key::KeyWriter,
+    live::snapshot::{LiveForward, LiveService},
+    protocol::caller_address::Scheme,
+    request::{AdmittedRequest, RequestContext, ResolvedAction, cookies::cookies},
+};
+use config::BalancePolicy;
+use http::{HeaderMap, HeaderValue, header};
+use std::sync::Arc;
+
+fn read(headers: &HeaderMap, name: &str) -> Option<(u64, u64)> {
+    let value = cookies(headers, name).find_map(|value| u128::from_str_radix(str::from_utf8(value).ok()?, 16).ok())?;
+    Some(((value >> 64) as u64, value as u64))
+}
+
+pub(in crate::request) fn mark(secret: &KeyWriter, service: &LiveService, endpoint_id: u64) -> u64 {
+    secret.clone().add("endpoint cookie").add(service.service.name.as_str()).add(endpoint_id.to_le_bytes()).finish() as u64
+}
+
+fn tagged(number: u64, service: &LiveService) -> u64 {
+    number & !0xffff | cluster::stable_hash(&[service.service.name.as_str().as_bytes()]) & 0xffff
+}
+
+/// Returns the number in the caller's session affinity cookie, or a new random one. In a traffic split, it is tagged with the service.
+#[cold]
+pub(in crate::request) fn number(
+    headers: &HeaderMap,
+    name: &str,
+    service: &LiveService,
+    is_split: bool,
+    random: impl FnOnce() -> u64,
+) -> u64 {
+    match read(headers, name) {
+        Some((number, _)) if !is_split => number,
+        own => tagged(own.map_or_else(random, |(number, _)| number), service),
+    }
+}
+
+/// Returns the side of a traffic split that has set the caller's affinity cookie. `None` if its weight is 0 by now, or if the split has a
+/// `sticky` key, which decides instead.
+pub fn side(to: &LiveForward, headers: &HeaderMap) -> Option<usize> {
+    let mut before = 0;
+    to.split.iter().position(|it| {
+        let has_weight = std::mem::replace(&mut before, it.upto) < it.upto;
+        let BalancePolicy::Cookie { name, .. } = &it.service.service.balance else { return false };
+        to.sticky.is_none() && has_weight && read(headers, name).is_some_and(|(number, _)| number == tagged(number, &it.service))
+    })
+}
+
+/// Whether a line of `Cookie` has only the session affinity cookie, which says nothing about who the caller is.
+pub(in crate::request) fn is_alone(line: &HeaderValue, service: &LiveService) -> bool {
+    let BalancePolicy::Cookie { name, .. } = &service.service.balance else { return false };
+    let value = line.as_bytes().strip_prefix(name.as_bytes()).and_then(|rest| rest.strip_prefix(b"="));
+    value.is_some_and(|value| value.iter().all(u8::is_ascii_hexdigit))
+}
+
+/// Returns the id of the endpoint that the caller's session affinity cookie points to.
+#[cold]
+pub(in crate::request) fn marked_endpoint(
+    service: &LiveService,
+    headers: &HeaderMap,
+    secret: impl FnOnce() -> Option<KeyWriter>,
+) -> Option<u64> {
+    let BalancePolicy::Cookie { name, .. } = &service.service.balance else { return None };
+    let (_, wanted) = read(headers, name)?;
+    with_mark(service, wanted, &secret()?)
+}
+
+/// Returns the id of the service's endpoint that has this mark.
+pub(in crate::request) fn with_mark(service: &LiveService, wanted: u64, secret: &KeyWriter) -> Option<u64> {
+    service.endpoints.load().ids.iter().copied().find(|id| mark(secret, service, *id) == wanted)
+}
+
+/// The id of the endpoint that has answered.
+pub(in crate::request) fn answering_endpoint(service: &LiveService, context: &RequestContext) -> Option<u64> {
+    let attempt = context.attempts.last.as_ref()?;
+    let endpoints = service.endpoints.load();
+    endpoints.upstreams.iter().zip(&endpoints.ids).find(|(upstream, _)| Arc::ptr_eq(upstream, &attempt.upstream)).map(|(_, id)| *id)
+}
+
+/// Sets the session affinity cookie, unless the caller's cookie already points to the endpoint that has answered.
+pub(in crate::request) fn set(
+    headers: &mut HeaderMap,
+    forward: &PreparedForward<'_>,
+    admitted: &AdmittedRequest<'_>,
+    context: &RequestContext,
+) {
+    let service = &**forward.to.service();
+    let BalancePolicy::Cookie { name, max_age_s } = &service.service.balance else { return };
+    let ResolvedAction::Forward(target) = &admitted.action else { return };
+    let Some(id) = answering_endpoint(service, context).filter(|id| forward.to.affinity.key() != Some(*id)) else { return };
+    let mark = mark(&context.connection.environment.cache.secret.load().cookie_writer(), service, id);
+    let max_age = max_age_s.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
+    let secure = if admitted.checked.origin.scheme == Scheme::Https { "; Secure" } else { "" };
+    let cookie =
+        format!("{name}={:016x}{mark:016x}; Path=/; HttpOnly; SameSite=Lax{max_age}{secure}", target.affinity.key().unwrap_or_default());
+    headers.append(header::SET_COOKIE, HeaderValue::try_from(cookie).expect("the name was checked"));
+}

@@ -1,0 +1,184 @@
+//! Sends a request to the route's next fallback if the current service is unreachable, or answers with one of the fallback's statuses.
+//!
+//! Each attempt is rebuilt from the request as it was after the access checks and external processors, so no service gets what was added
+//! for another. Limits are charged once, and no response headers are sent to the caller before the last attempt.
+
+use super::{
+    prepare::{self, PreparedAction, PreparedForward},
+    stream_usage,
+};
+use crate::{
+    protocol::incoming_body::IncomingBody,
+    request::{
+        AdmittedRequest, Answer, Arrival, Rejection, RequestContext, ResolvedAction, ResponseBody,
+        admit::{
+            action,
+            choice::{self, Chosen, SkippedServices},
+            overload,
+        },
+        features::{bodies, process::ProcessedPath},
+        finish::whole_response::{self, Awaited},
+    },
+    telemetry::metrics::FALLBACKS,
+};
+use actors::service::choice::Obstacle;
+use bytes::Bytes;
+use config::{Fallback, KEY_HEADERS};
+use http::{HeaderMap, Response, StatusCode, header, request::Parts};
+use std::time::Duration;
+
+/// The longest time for which a service is skipped in favour of its fallback after a 429 with `Retry-After`.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// A saved copy of a request's headers and body, from which it can be built again.
+pub(in crate::request) struct Spare {
+    headers: HeaderMap,
+    body: Bytes,
+}
+
+/// Saves a copy of the request in `spare`, if it may be sent more than once.
+pub(in crate::request) async fn begin(
+    spare: &mut Option<Box<Spare>>,
+    admitted: &AdmittedRequest<'_>,
+    parts: &mut Parts,
+    body: &mut IncomingBody,
+    context: &mut RequestContext,
+) -> Result<(), Rejection> {
+    let live = admitted.live_route;
+    let ResolvedAction::Forward(target) = &admitted.action else { return Ok(()) };
+    let is_needed = live.fallback.is_some() || live.is_fallback || stream_usage::wants_body(live, target, &parts.method, body);
+    if is_needed && choice::may_fail_over(&admitted.checked, parts) {
+        let body = bodies::read_in_place(body, live, context).await?;
+        // The caller has been told to go on.
+        parts.headers.remove(header::EXPECT);
+        *spare = Some(Box::new(Spare { headers: parts.headers.clone(), body }));
+    }
+    Ok(())
+}
+
+/// Forwards a request, and on failure tries the route's fallbacks in turn. `action` is replaced for each further service.
+pub(in crate::request) async fn forward<'a>(
+    spare: Box<Spare>,
+    action: &mut PreparedAction<'a>,
+    awaited: &mut Option<Box<Awaited>>,
+    admitted: &mut AdmittedRequest<'a>,
+    parts: &mut Parts,
+    context: &mut RequestContext,
+) -> Answer {
+    let mut has_failed = false;
+    loop {
+        let PreparedAction::Forward(prepared) = action else { unreachable!("only a request that is forwarded has a fallback") };
+        // Also before the first attempt, because the upload or a processor may have taken long.
+        let next = choice::next((prepared.to.route, prepared.to.destination), std::mem::take(&mut has_failed), parts, context);
+        count_skipped(admitted, parts, context);
+        if let Some(next) = next {
+            parts.headers = spare.headers.clone();
+            go_on(next, admitted, parts, context)?;
+            let body = if spare.body.is_empty() { IncomingBody::Empty } else { IncomingBody::Whole(spare.body.clone()) };
+            *action = prepare::forward(admitted, parts, body, context);
+            if whole_response::takes(admitted.live_route) {
+                whole_response::ask(awaited, action, admitted, parts, context);
+            }
+            if bodies::takes(admitted.live_route, action, context) {
+                bodies::check_request(action, admitted, parts, context).await?;
+            }
+            continue;
+        }
+        if admitted.live_route.fallback.is_none() {
+            context.snapshot.keep_only_for_report();
+        }
+        let has_callers_key = has_callers_key(prepared, &spare.headers);
+        let answer = stream_usage::forward(prepared, &admitted.checked, context).await;
+        has_failed = conclude(&answer, prepared, has_callers_key, context);
+        if !has_failed {
+            context.snapshot.keep_only_for_report();
+            return answer.inspect_err(|_| parts.headers = spare.headers);
+        }
+    }
+}
+
+/// Makes a fallback the request's destination, if the request passes the checks that it would meet on a route to that service.
+fn go_on<'a>(
+    (live, to): Chosen<'a>,
+    admitted: &mut AdmittedRequest<'a>,
+    parts: &Parts,
+    context: &mut RequestContext,
+) -> Result<(), Rejection> {
+    context.attempts.has_left_service = true;
+    context.attempts.service = Some(to.service.clone());
+    let (checked, identity) = (&mut admitted.checked, admitted.identity.as_deref());
+    let arrival = Arrival { uri: &parts.uri, declared_length: None, connection: context.connection.info(), snapshot: &context.snapshot };
+    choice::judge_fallback(live, checked, identity, parts, &arrival, context)?;
+    overload::check_fallback(to, &checked.key_inputs(&parts.headers, &live.route, identity), context)?;
+    let mut target = action::forward_target(live, to, checked, identity, parts, (&parts.uri, None), context)?;
+    if let Some(path) = parts.extensions.get::<ProcessedPath>() {
+        target.path = path.for_endpoint(live, checked, identity, parts, context)?;
+    }
+    (admitted.live_route, admitted.action) = (live, ResolvedAction::Forward(target));
+    Ok(())
+}
+
+/// Records what a service with a fallback has done. Returns whether the request goes on.
+fn conclude(answer: &Answer, prepared: &PreparedForward<'_>, has_callers_key: bool, context: &mut RequestContext) -> bool {
+    let (live, service, now) = (prepared.to.route, prepared.to.service(), context.world().now());
+    let Some(next) = &live.fallback else { return false };
+    let Some(reason) = failure(answer, &next.config) else {
+        if answer.is_ok() {
+            service.outcomes.count(None, now);
+        }
+        return false;
+    };
+    let status = answer.as_ref().map_or_else(Rejection::status, Response::status);
+    // A refusal of one caller's own key says nothing about the service.
+    let is_of_caller = has_callers_key && status.is_client_error();
+    service.outcomes.count((!is_of_caller).then_some(status.as_u16()), now);
+    if let Ok(response) = answer {
+        service.metrics.count_response(status);
+        if !is_of_caller && let Some(pause) = pause(response) {
+            prepared.to.destination.pause_until(now + pause);
+        }
+    }
+    context.connection.environment.telemetry.metrics.counter(&FALLBACKS, &[live.route.id.as_str(), reason]).add(1);
+    context.attempts.leave_service(now);
+    true
+}
+
+fn count_skipped(admitted: &AdmittedRequest<'_>, parts: &mut Parts, context: &RequestContext) {
+    for (service, obstacle) in parts.extensions.remove::<SkippedServices>().unwrap_or_default().0 {
+        let reason = match obstacle {
+            Obstacle::Paused => "paused",
+            Obstacle::Drained => "drained",
+            Obstacle::Down => {
+                service.outcomes.count_as_down();
+                "down"
+            }
+        };
+        context.connection.environment.telemetry.metrics.counter(&FALLBACKS, &[admitted.live_route.route.id.as_str(), reason]).add(1);
+    }
+}
+
+/// Whether the service gets a key from the caller, and none from shoal.
+fn has_callers_key(prepared: &PreparedForward<'_>, sent: &HeaderMap) -> bool {
+    let keys = || KEY_HEADERS.into_iter().filter_map(|name| Some((name, prepared.request.headers.get(name)?)));
+    prepared.to.service().credentials.is_none() && keys().next().is_some() && keys().all(|(name, value)| sent.get(name) == Some(value))
+}
+
+/// Returns why the request goes on to the fallback `next`. `None` if the caller gets this answer.
+fn failure(answer: &Answer, next: &Fallback) -> Option<&'static str> {
+    use Rejection::*;
+    match answer.as_ref().map(|response| response.status().as_u16()) {
+        Ok(status) if !next.follows(status) => None,
+        Ok(429) => Some("throttled"),
+        Ok(..500) => Some("refused"),
+        Ok(_) | Err(BadGateway | ResponseHeadTooLarge) => Some("failed"),
+        Err(Unreachable | ConnectionsBusy | ServiceFull | WaitingFull | BreakersOpen | NoEndpoint | NoCredentials) => Some("unreachable"),
+        Err(FirstByteTimeout) => next.after_timeout.then_some("timeout"),
+        Err(_) => None,
+    }
+}
+
+/// Returns how long to skip a service after a 429: the seconds in its `Retry-After`, up to `PAUSE_MAX`. `None` for other responses.
+fn pause(response: &Response<ResponseBody>) -> Option<Duration> {
+    let seconds = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?.trim().parse().ok()?;
+    (response.status() == StatusCode::TOO_MANY_REQUESTS).then(|| Duration::from_secs(seconds).min(PAUSE_MAX))
+}

@@ -1,0 +1,260 @@
+//! Forwards a request to an endpoint of its service, and to another one if the first attempt fails and a retry is safe.
+//!
+//! A retry is safe if no endpoint can have acted on the request, or if its method is idempotent and its body is still kept.
+//! Each attempt after the first is paid for from the service's retry budget, with one exception: a connection that was open
+//! already and that the endpoint closed before it looked at the request is replaced for free.
+
+mod attempt;
+mod attempt_failure;
+mod attempts;
+mod call_body;
+mod call_verdict;
+mod deadlines;
+mod grpc_timeout;
+mod load_sample;
+mod resend;
+#[cfg(test)]
+mod tests;
+mod upstream_request;
+
+pub(crate) use attempt_failure::EndpointFault;
+pub(crate) use attempts::{Attempts, InFlightGuard};
+pub(crate) use call_body::CallBody;
+pub(crate) use upstream_request::{AttemptBody, UpstreamRequest};
+
+use super::outgoing::Outgoing;
+use crate::{
+    live::snapshot::LiveService,
+    outbound::{
+        added_headers::AddedHeaders,
+        upstream_credentials::{ServiceCredentials, TOKEN_WAIT},
+    },
+    protocol::incoming_body::InterimResponses,
+    request::{ResponseBody, connection::ConnectionContext, context::is_grpc, rejection::Rejection, step::apart},
+    telemetry::{access_log::AttemptOutcome, metrics::RetryResult, traces::Trace},
+};
+use actors::service::{EndpointFailure, TriedEndpoints, choice::Affinity};
+use attempt::{Attempt, Resend};
+use cluster::{World, backoff::backoff};
+use config::RetryPolicy;
+use deadlines::AttemptDeadlines;
+use http::{HeaderMap, Method, Response, StatusCode, Version, header};
+use load_sample::LoadSample;
+use std::{
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// What forwarding needs to know of a request in addition to its content.
+pub(crate) struct ForwardContext<'a> {
+    pub(crate) world: &'a Arc<dyn World>,
+    /// When the request began. Deadlines count from this instant.
+    pub(crate) started: Instant,
+    /// The headers that shoal adds for the endpoint. `None` if they are among the request's headers already.
+    pub(crate) added: Option<AddedHeaders<'a>>,
+    /// The trace that is propagated to endpoints, if any.
+    pub(crate) trace: Option<&'a Trace>,
+    /// The caller that waits for the response. `None` for a request that the node sends on its own.
+    pub(crate) caller: Option<Caller<'a>>,
+    /// Where interim responses go, if a caller accepts any.
+    pub(crate) interims: Option<&'a Arc<InterimResponses>>,
+    /// The record of the request's attempts. It must be kept until the body of the response has ended.
+    pub(crate) attempts: &'a mut Attempts,
+}
+
+/// The caller that waits for the response.
+#[derive(Clone, Copy)]
+pub(crate) struct Caller<'a> {
+    pub(crate) connection: &'a Arc<ConnectionContext>,
+    pub(crate) version: Version,
+    pub(crate) method: &'a Method,
+    /// The caller's IP address. Behind a trusted proxy it is not the address of the connection.
+    pub(crate) client_ip: &'a IpAddr,
+    pub(crate) report: &'a crate::request::context::RequestReport,
+}
+
+impl<'a> ForwardContext<'a> {
+    /// Creates the context for a request that the node sends on its own. Its deadlines count from now.
+    pub(crate) fn own(world: &'a Arc<dyn World>, attempts: &'a mut Attempts) -> Self {
+        Self { world, started: world.now(), added: None, trace: None, caller: None, interims: None, attempts }
+    }
+
+    fn interims(&self) -> Option<Arc<InterimResponses>> {
+        self.interims.cloned()
+    }
+
+    fn attempt_failed(&mut self, failure: Option<EndpointFailure>, outcome: Option<AttemptOutcome>) {
+        let failure = failure.filter(|failure| self.caller.is_none_or(|caller| !caller.connection.excuses(*failure)));
+        self.attempts.failed(failure, outcome, self.world.now());
+    }
+}
+
+/// Whether endpoints get the request as a gRPC call. Over HTTP/1 that is so only if the service has gRPC method definitions, with which
+/// shoal translates requests of other forms into calls.
+pub(crate) fn is_call(service: &LiveService, request: &UpstreamRequest, is_from_h1: bool) -> bool {
+    (service.methods.is_some() || !is_from_h1) && is_grpc(Version::HTTP_2, &request.method, &request.headers)
+}
+
+/// Forwards a request, with retries. Returns the head of the endpoint's response; its body is still to come.
+pub(crate) async fn forward(
+    to: &Outgoing<'_>,
+    request: &mut UpstreamRequest,
+    context: &mut ForwardContext<'_>,
+) -> Result<Response<ResponseBody>, Rejection> {
+    let (live, service) = (to.route, to.service());
+    let h1_timer = context.caller.filter(|caller| caller.version != Version::HTTP_2).map(|caller| &*caller.connection.timer);
+    let mut deadlines = AttemptDeadlines::new(live.route.deadlines_at(&service.service), context.started, h1_timer, context.world);
+    let is_call = is_call(service, request, h1_timer.is_some());
+    if is_call && let Some(timeout) = grpc_timeout::read(&request.headers) {
+        deadlines.set_grpc_timeout(timeout, context.started, service.methods.is_some());
+    }
+    if service.service.base_path.is_some() && !is_call {
+        request.put_below_base(&service.service)?;
+    }
+    context.attempts.service = Some(service.clone());
+    service.budget.deposit(context.started);
+    context.attempts.permit = Some(service.state.breaker().acquire_request()?);
+    if let Some(tokens) = service.credentials.as_ref().and_then(ServiceCredentials::tokens)
+        && !tokens.attach(&mut request.headers, context.world.now())
+        && !apart(|| tokens.wait_and_attach(&mut request.headers, &**context.world, deadlines.at_most(TOKEN_WAIT))).await
+    {
+        return Err(Rejection::NoCredentials);
+    }
+
+    let mut sample = LoadSample::begin(to, context);
+    let policy = live.route.retry.as_deref().unwrap_or(&service.service.retry);
+    let mut retries = Retries { policy, to, tried: TriedEndpoints::default() };
+    // Whether a closed connection to this endpoint was replaced already, and whether the next attempt has to open a new one.
+    let mut has_replaced = false;
+    let mut needs_new = false;
+    loop {
+        let mut attempt = Attempt::start(request, service, &deadlines, &to.affinity, retries.tried, context)?;
+        if is_call {
+            attempt.expect_grpc(retries.may_follow_status(attempt.endpoint, context));
+        }
+        let mut failure = match attempt.run(std::mem::take(&mut needs_new), context).await {
+            Ok(response) => {
+                retries.tried = retries.tried.with(attempt.endpoint);
+                let status = attempt.failure_status.unwrap_or(response.status().as_u16());
+                // Only errors can be in the list, and most responses are spared the search.
+                if status >= 400
+                    && policy.statuses.contains(&status)
+                    && attempt.is_repeatable()
+                    && !to.affinity.is_bound()
+                    && let Some(delay) = retries.next_delay(&attempt, false, &deadlines, context)
+                {
+                    // The endpoint's load has counted the status as a failure where it is one.
+                    context.attempt_failed(None, None);
+                    apart(|| wait_before_retry(delay, context)).await;
+                    continue;
+                }
+                if let Some(credentials) = &service.credentials {
+                    note_acceptance(credentials, service, response.status(), &request.headers, &**context.world);
+                }
+                sample.answered(status, context.attempts);
+                request.finish();
+                return Ok(response);
+            }
+            Err(failure) => deadlines.excuse(failure),
+        };
+        if let Some(rejection) = context.attempts.upload.as_deref().and_then(Rejection::of_upload) {
+            return Err(rejection);
+        }
+        let resend = attempt.resend_after(&mut failure);
+        if !has_replaced && matches!(resend, Resend::OnNewConnection | Resend::Unprocessed) {
+            has_replaced = true;
+            needs_new = resend == Resend::OnNewConnection;
+            continue;
+        }
+        // An endpoint that has not looked at the request may receive it again.
+        let may_repeat_endpoint = resend == Resend::Unprocessed;
+        if !may_repeat_endpoint {
+            retries.tried = retries.tried.with(attempt.endpoint);
+            has_replaced = false;
+        }
+        context.attempt_failed(failure.endpoint_failure(), Some(failure.outcome()));
+        if resend != Resend::Never
+            && let Some(delay) = retries.next_delay(&attempt, may_repeat_endpoint, &deadlines, context)
+        {
+            apart(|| wait_before_retry(delay, context)).await;
+            continue;
+        }
+        context.attempts.fault = context.attempts.fault.or(failure.fault());
+        return Err(failure.into());
+    }
+}
+
+/// Records whether the service has accepted shoal's credentials. A refusal counts only if it cannot be meant for the caller's own.
+#[inline(never)]
+fn note_acceptance(credentials: &ServiceCredentials, service: &LiveService, status: StatusCode, sent: &HeaderMap, world: &dyn World) {
+    if let Some(tokens) = credentials.tokens() {
+        tokens.response_received(status, sent, world);
+    }
+    let is_only_credential = || match credentials {
+        ServiceCredentials::Fixed { name, value } => {
+            let is_key = name.as_str().ends_with("key") && !sent.contains_key(header::AUTHORIZATION);
+            sent.get(name) == Some(value) && (name == header::AUTHORIZATION || is_key)
+        }
+        ServiceCredentials::Token { .. } => true,
+    };
+    match status.as_u16() {
+        ..=399 => service.outcomes.refused_credentials.end(),
+        status @ (401 | 402) if is_only_credential() => service.outcomes.refused_credentials.add(status, world.now()),
+        _ => {}
+    }
+}
+
+/// Decides whether a request gets another attempt.
+struct Retries<'a> {
+    policy: &'a RetryPolicy,
+    to: &'a Outgoing<'a>,
+    tried: TriedEndpoints,
+}
+
+impl Retries<'_> {
+    /// Returns the delay before the next attempt, and charges that attempt to the retry budget. `None` if no time, endpoint, retry or
+    /// budget is left.
+    fn next_delay(
+        &self,
+        attempt: &Attempt<'_>,
+        may_repeat_endpoint: bool,
+        deadlines: &AttemptDeadlines<'_>,
+        context: &ForwardContext<'_>,
+    ) -> Option<Duration> {
+        let world = context.world;
+        let delay = backoff(context.attempts.retries + 1, world.random_u64(), self.policy.backoff_min, self.policy.backoff_max);
+        let is_allowed = !deadlines.is_over(world.now() + delay)
+            && (may_repeat_endpoint || self.has_endpoint_besides(self.tried))
+            && context.attempts.may_retry(self.policy.max)
+            // A request that tries an endpoint which failed others does so on behalf of all, and does not pay for its next attempt.
+            && (attempt.is_trial || self.withdraw(&**world));
+        is_allowed.then_some(delay)
+    }
+
+    /// Whether the retry policy would send the request to another endpoint if this one answered with a retryable status.
+    fn may_follow_status(&self, endpoint: usize, context: &ForwardContext<'_>) -> bool {
+        context.attempts.may_retry(self.policy.max)
+            && !self.policy.statuses.is_empty()
+            && !self.to.affinity.is_bound()
+            && self.has_endpoint_besides(self.tried.with(endpoint))
+    }
+
+    fn has_endpoint_besides(&self, tried: TriedEndpoints) -> bool {
+        !matches!(self.to.affinity, Affinity::Require(_))
+            && (0..self.to.service().endpoints.load().upstreams.len()).any(|endpoint| !tried.contains(endpoint))
+    }
+
+    fn withdraw(&self, world: &dyn World) -> bool {
+        let is_affordable = self.to.service().budget.withdraw(world.now());
+        if !is_affordable {
+            self.to.service().metrics.count_retry(RetryResult::OverBudget);
+        }
+        is_affordable
+    }
+}
+
+async fn wait_before_retry(delay: Duration, context: &mut ForwardContext<'_>) {
+    context.attempts.retries += 1;
+    tokio::time::sleep(delay).await;
+}

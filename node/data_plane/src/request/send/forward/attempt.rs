@@ -1,0 +1,308 @@
+//! Runs one upstream attempt: sends the request to one endpoint over one connection, and waits for a response or a failure.
+
+use super::{
+    AttemptDeadlines, CallBody, Caller, ForwardContext, UpstreamRequest,
+    attempt_failure::{AttemptFailure, EndpointFault},
+};
+use crate::{
+    live::snapshot::{Endpoints, LiveService},
+    outbound::upstream::{
+        CallerAddresses, ConnectError, ConnectionPurpose, ExchangeError, PooledConnection, Upstream, UpstreamH1, UpstreamStream,
+        signs_in_connection,
+    },
+    protocol::head_checks,
+    request::{
+        ResponseBody,
+        context::{has_grpc_content, is_grpc},
+        response_body::{StreamedBody, UpstreamBody},
+        send::tunnel,
+        step::apart,
+    },
+    telemetry::traces::propagation::replace_parent,
+};
+use actors::service::{BreakerRefusal, TriedEndpoints, choice::Affinity, pick_and_admit};
+use bytes::Bytes;
+use config::EndpointProtocol;
+use http::{Response, StatusCode};
+use std::{future::poll_fn, net::SocketAddr, sync::Arc, time::Instant};
+
+pub(super) struct Attempt<'a> {
+    request: &'a mut UpstreamRequest,
+    service: &'a LiveService,
+    upstream: Arc<Upstream>,
+    /// The index of the endpoint among those of the service.
+    pub(super) endpoint: usize,
+    /// Whether the endpoint has failed other requests, and this one finds out whether it has recovered.
+    pub(super) is_trial: bool,
+    started: Instant,
+    deadlines: &'a AttemptDeadlines<'a>,
+    connection: AttemptConnection,
+    /// The connection to this endpoint that the caller has authenticated and that no other caller may share. `None` once the attempt uses
+    /// it.
+    private: Option<Box<UpstreamH1>>,
+    expected: ExpectedAnswer,
+    /// The HTTP status that the response counts as, if it is a gRPC failure.
+    pub(super) failure_status: Option<u16>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ExpectedAnswer {
+    Http,
+    Grpc,
+    /// The response to a gRPC call that is retried if it fails before its first message. The head is therefore held back.
+    RepeatableGrpc,
+}
+
+/// The connection that an attempt was sent on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AttemptConnection {
+    /// No connection yet, or one that was opened for this attempt.
+    New,
+    /// A connection that has carried other requests before.
+    Reused,
+    /// A connection that carries other requests at the same time (HTTP/2).
+    Shared,
+}
+
+/// Whether and where a request may be sent again after a failed attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Resend {
+    /// The request is not sent again: an endpoint may have acted on it, or a part of the body is gone.
+    Never,
+    /// The request may be sent to another endpoint.
+    Elsewhere,
+    /// The request may be sent to the same endpoint: it closed a reused connection, and a new one is likely to work.
+    OnNewConnection,
+    /// The request may be sent to the same endpoint, over any connection: it closed a shared one before it looked at the request.
+    Unprocessed,
+}
+
+impl<'a> Attempt<'a> {
+    /// Chooses an endpoint and counts the request as in flight there. If the service's endpoints have changed since `tried` was filled, at
+    /// worst one of them is left out that could have been asked.
+    pub(super) fn start(
+        request: &'a mut UpstreamRequest,
+        service: &'a LiveService,
+        deadlines: &'a AttemptDeadlines<'a>,
+        affinity: &Affinity,
+        tried: TriedEndpoints,
+        context: &mut ForwardContext<'_>,
+    ) -> Result<Self, BreakerRefusal> {
+        let (started, random) = (deadlines.world.now(), deadlines.world.random_u64());
+        let endpoints = service.endpoints.load();
+        let private = context.caller.and_then(|caller| caller.connection.private.get()?.take(&endpoints.upstreams, *caller.client_ip));
+        let pick = |tried: TriedEndpoints| match &private {
+            _ if affinity.is_bound() => bound_endpoint(&endpoints, *affinity, tried, random, started),
+            Some((own, _)) if !tried.contains(*own) => Some(*own),
+            _ => endpoints.balancer.pick(random, started, affinity.key(), tried),
+        };
+        let (endpoint, in_flight) = pick_and_admit(tried, started, pick, |at| &endpoints.upstreams[at].load)?;
+        let upstream = endpoints.upstreams[endpoint].clone();
+        let private = private.filter(|(own, _)| *own == endpoint).map(|(_, connection)| connection);
+        let is_trial = in_flight.is_trial();
+        context.attempts.start(&upstream, in_flight, started);
+        if let Some(trace) = context.trace
+            && let number @ 1.. = context.attempts.earlier.len()
+        {
+            replace_parent(&mut request.headers, trace.attempt_id(number - 1), trace.attempt_id(number));
+        }
+        deadlines.write_grpc_timeout(&mut request.headers);
+        let (connection, expected) = (AttemptConnection::New, ExpectedAnswer::Http);
+        Ok(Self { request, service, upstream, endpoint, is_trial, started, deadlines, connection, private, expected, failure_status: None })
+    }
+
+    /// Marks the request as a gRPC call. `may_retry` says whether the policy allows another attempt after a failed one.
+    pub(super) fn expect_grpc(&mut self, may_retry: bool) {
+        self.expected = if may_retry && self.is_repeatable() { ExpectedAnswer::RepeatableGrpc } else { ExpectedAnswer::Grpc };
+    }
+
+    /// Sends the request and waits for the head of the response.
+    pub(super) async fn run(
+        &mut self,
+        needs_new_connection: bool,
+        context: &mut ForwardContext<'_>,
+    ) -> Result<Response<ResponseBody>, AttemptFailure> {
+        let purpose = if self.request.upgrade.is_some() { ConnectionPurpose::Upgrade } else { ConnectionPurpose::Requests };
+        let needs_new = needs_new_connection || purpose == ConnectionPurpose::Upgrade;
+        let open = match self.private.take() {
+            Some(own) => Some(PooledConnection::H1(own)),
+            None if needs_new || self.upstream.target.proxy_protocol.is_some() => None,
+            None => self.upstream.lease_open().filter(|lease| matches!(lease, PooledConnection::H1(_)) || !self.needs_http1()),
+        };
+        let lease = match open {
+            Some(lease) => lease,
+            None => apart(|| self.connect(purpose, needs_new, context.caller.as_ref())).await?,
+        };
+        self.connection = match &lease {
+            PooledConnection::H2(_) => AttemptConnection::Shared,
+            PooledConnection::H1(_) if lease.is_reused() => AttemptConnection::Reused,
+            PooledConnection::H1(_) => AttemptConnection::New,
+        };
+        match lease {
+            PooledConnection::H1(connection) => self.exchange_h1(connection, context).await,
+            PooledConnection::H2(_) if self.request.upgrade.is_some() => Err(AttemptFailure::UpgradeOverH2),
+            PooledConnection::H2(stream) => apart(|| self.exchange_h2(stream, context)).await,
+        }
+    }
+
+    /// Whether the request may be sent again although the endpoint has answered it.
+    pub(super) fn is_repeatable(&self) -> bool {
+        self.request.is_repeatable()
+    }
+
+    /// Returns whether and where the request may be sent again after this failure. Takes back a body that was never sent.
+    pub(super) fn resend_after(&mut self, failure: &mut AttemptFailure) -> Resend {
+        let is_shared = self.connection == AttemptConnection::Shared;
+        match self.connection {
+            _ if !self.request.can_resend_after(failure) => Resend::Never,
+            AttemptConnection::New => Resend::Elsewhere,
+            _ if !failure.is_closed_connection(is_shared) => Resend::Elsewhere,
+            AttemptConnection::Reused => Resend::OnNewConnection,
+            AttemptConnection::Shared => Resend::Unprocessed,
+        }
+    }
+
+    /// Whether the request needs HTTP/1.1 because it authenticates its connection, which callers therefore must not share.
+    fn needs_http1(&self) -> bool {
+        self.upstream.target.protocol == EndpointProtocol::Auto
+            && self.expected == ExpectedAnswer::Http
+            && signs_in_connection(&self.request.headers)
+    }
+
+    async fn connect(
+        &self,
+        purpose: ConnectionPurpose,
+        needs_new: bool,
+        caller: Option<&Caller<'_>>,
+    ) -> Result<PooledConnection, AttemptFailure> {
+        let (purpose, needs_new) = if self.needs_http1() { (ConnectionPurpose::Upgrade, true) } else { (purpose, needs_new) };
+        let AttemptDeadlines { world, .. } = self.deadlines;
+        let within = self.deadlines.connect_timeout();
+        let lease = if self.upstream.target.proxy_protocol.is_some() {
+            let caller = caller.map(addresses);
+            match if needs_new { None } else { self.upstream.lease_open_for(caller) } {
+                Some(lease) => Ok(lease),
+                None => self.upstream.lease_for(caller, world, purpose, within).await,
+            }
+        } else if needs_new {
+            self.upstream.lease_new(world, purpose, within).await
+        } else {
+            self.upstream.lease(world, within).await
+        };
+        lease.map_err(|error| {
+            let endpoint = !matches!(error, ConnectError::PoolFull | ConnectError::WaitingFull);
+            if self.deadlines.is_over(world.now()) { AttemptFailure::Deadline { endpoint } } else { AttemptFailure::Connect(error) }
+        })
+    }
+
+    async fn exchange_h1(
+        &mut self,
+        mut connection: Box<UpstreamH1>,
+        context: &mut ForwardContext<'_>,
+    ) -> Result<Response<ResponseBody>, AttemptFailure> {
+        let upload = self.request.upload();
+        let head = self.request.head(context.added, &self.upstream, &self.service.service.host);
+        connection.start_request(&head, upload, context.interims());
+        if connection.lacks_owner()
+            && let Some(caller) = &context.caller
+        {
+            caller.connection.private.get_or_init(Arc::default).adopt(&mut connection, &self.upstream, *caller.client_ip);
+        }
+        if self.expected != ExpectedAnswer::Http {
+            context.attempts.fault = Some(EndpointFault::CallOverHttp1 { is_tls: self.upstream.target.tls });
+        }
+        let response =
+            self.deadlines.wait_for_head(|cx| connection.poll_head(cx), self.started, context.attempts.upload.as_deref()).await?;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            return apart(|| self.begin_tunnel(connection, response, context)).await;
+        }
+        context.attempts.response_received(response.status(), self.deadlines.world.now());
+        let source = UpstreamBody::H1 { connection, upstream: self.upstream.clone() };
+        Ok(response.map(|()| self.response_body(source, context)))
+    }
+
+    async fn begin_tunnel(
+        &mut self,
+        mut connection: Box<UpstreamH1>,
+        response: Response<()>,
+        context: &mut ForwardContext<'_>,
+    ) -> Result<Response<ResponseBody>, AttemptFailure> {
+        let idle = self.deadlines.idle();
+        let sent = tokio::time::timeout(self.deadlines.at_most(idle), poll_fn(|cx| connection.poll_sent(cx))).await;
+        sent.map_err(|_elapsed| AttemptFailure::FirstByte)?.map_err(AttemptFailure::Exchange)?;
+        let (caller_half, caller) = self.request.upgrade.take().zip(context.caller).ok_or(AttemptFailure::Ambiguous)?;
+        context.attempts.response_received(response.status(), self.deadlines.world.now());
+        let caller = tunnel::TunnelCaller::new(caller.connection, caller.report);
+        tunnel::spawn_tunnel(caller_half, connection.into_tunnel(), idle, caller, context.attempts.take_in_flight());
+        Ok(response.map(|()| ResponseBody::whole(Bytes::new())))
+    }
+
+    async fn exchange_h2(
+        &mut self,
+        mut stream: UpstreamStream,
+        context: &mut ForwardContext<'_>,
+    ) -> Result<Response<ResponseBody>, AttemptFailure> {
+        self.request.keep_body();
+        // In gRPC both sides may send at any time, and many servers send no response head before their first message.
+        if let Some(upload) = &context.attempts.upload
+            && context.caller.is_some_and(|caller| is_grpc(caller.version, caller.method, &self.request.headers))
+        {
+            upload.allow_pauses();
+        }
+        let upload = self.request.upload();
+        let request = self.request.to_h2(context.added, &self.upstream, &self.service.service.host);
+        let mut exchange = stream.send(request, upload).await.map_err(AttemptFailure::Exchange)?;
+        let interims = context.interims();
+        let forward_interim = |response| {
+            if let Some(interims) = &interims {
+                interims.forward(&response);
+            }
+        };
+        let poll_head = |cx: &mut std::task::Context<'_>| exchange.poll_head(cx, forward_interim);
+        let response = match self.deadlines.wait_for_head(poll_head, self.started, context.attempts.upload.as_deref()).await {
+            Ok(response) => response,
+            Err(failure) => {
+                match failure {
+                    AttemptFailure::FirstByte | AttemptFailure::Deadline { endpoint: true } => stream.report_late(),
+                    AttemptFailure::Exchange(ExchangeError::Unprocessed) => stream.report_refused(),
+                    _ => {}
+                }
+                // Another attempt may read the same body.
+                exchange.cancel().await;
+                return Err(failure);
+            }
+        };
+        if !head_checks::has_unambiguous_length(&response) {
+            return Err(AttemptFailure::Ambiguous);
+        }
+        let (head, body) = response.into_parts();
+        let mut source = UpstreamBody::H2 { body, _upload: exchange.into_upload(), _stream: Box::new(stream) };
+        // Any other response to a call comes from something in front of the service, and counts by its status of HTTP.
+        if self.expected != ExpectedAnswer::Http && head.status == StatusCode::OK && has_grpc_content(&head.headers) {
+            let mut call = CallBody::new(&head, source, self.deadlines.call_deadline(), context);
+            if self.expected == ExpectedAnswer::RepeatableGrpc {
+                poll_fn(|cx| call.poll_begun(cx)).await;
+            }
+            self.failure_status = call.failure_status();
+            source = UpstreamBody::Call(call);
+        } else {
+            context.attempts.response_received(head.status, self.deadlines.world.now());
+        }
+        Ok(Response::from_parts(head, self.response_body(source, context)))
+    }
+
+    fn response_body(&self, source: UpstreamBody, context: &ForwardContext<'_>) -> ResponseBody {
+        ResponseBody::streamed(StreamedBody::new(source, self.deadlines.idle(), self.deadlines.timer(), context.attempts.upload.clone()))
+    }
+}
+
+#[cold]
+fn bound_endpoint(endpoints: &Endpoints, affinity: Affinity, tried: TriedEndpoints, random: u64, now: Instant) -> Option<usize> {
+    endpoints.for_affinity(affinity, tried, now, || endpoints.balancer.pick(random, now, affinity.key(), tried))
+}
+
+/// Returns a caller's addresses for a PROXY header. The port of a caller behind a trusted proxy is not known.
+fn addresses(Caller { connection, client_ip, .. }: &Caller<'_>) -> CallerAddresses {
+    let port = if connection.address.ip().to_canonical() == client_ip.to_canonical() { connection.address.port() } else { 0 };
+    CallerAddresses::new(SocketAddr::new(**client_ip, port), connection.listener.address)
+}

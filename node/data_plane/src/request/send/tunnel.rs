@@ -1,0 +1,172 @@
+//! Joins two upgraded connections until either ends, neither has sent anything for the idle timeout, or the caller has signed out.
+
+use super::forward::InFlightGuard;
+use crate::{
+    live::drain::DrainStage,
+    outbound::upstream::Tunnel,
+    request::{connection::ConnectionContext, context::RequestReport, features::login::logout_of},
+    telemetry::usage_counts::UsingClient,
+};
+use actors::credentials::identity::Identity;
+use bytes::{Buf as _, Bytes};
+use cluster::BoxStream;
+use config::RouteId;
+use futures_util::future::OptionFuture;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use std::{
+    future::poll_fn,
+    io,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    task::{Context, Poll},
+    time::Duration,
+};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf, copy, split};
+
+/// The caller's side of a tunnel: its connection, and the identity and route to which the tunnel's bytes are attributed in usage reports.
+pub(crate) struct TunnelCaller {
+    connection: Arc<ConnectionContext>,
+    identity: Option<Arc<Identity>>,
+    route: Option<RouteId>,
+    /// The bytes read from the caller and from the endpoint that have not been added to the usage statistics yet.
+    bytes: [AtomicU64; 2],
+}
+
+impl TunnelCaller {
+    pub(crate) fn new(connection: &Arc<ConnectionContext>, report: &RequestReport) -> Self {
+        let route = report.route.as_ref().map(|live| live.route.id.clone());
+        Self { connection: connection.clone(), identity: report.identity.clone(), route, bytes: Default::default() }
+    }
+
+    fn count_bytes(&self) {
+        let [bytes_in, bytes_out] = self.bytes.each_ref().map(|bytes| bytes.swap(0, Relaxed));
+        if let Some(route) = &self.route
+            && bytes_in + bytes_out > 0
+        {
+            self.connection.environment.telemetry.usage.record_bytes(
+                self.identity.as_deref().map(UsingClient::of),
+                route,
+                bytes_in,
+                bytes_out,
+            );
+        }
+    }
+}
+
+/// Copies bytes both ways in a task of its own. Until the tunnel ends, the caller's connection counts as open and the request as in flight.
+pub(crate) fn spawn_tunnel(caller_half: OnUpgrade, endpoint_half: Tunnel, idle: Duration, caller: TunnelCaller, in_flight: InFlightGuard) {
+    tokio::spawn(async move {
+        let Ok(down) = caller_half.await else { return };
+        let Tunnel { early_bytes: first, stream, permit } = endpoint_half;
+        let activity = AtomicU64::new(0);
+        let mut down = ActivityStream { io: TokioIo::new(down), activity: &activity, read: &caller.bytes[0] };
+        let mut up = ActivityStream { io: UpstreamHalf { first, stream }, activity: &activity, read: &caller.bytes[1] };
+        let logout = logout_of(caller.identity.as_deref(), &caller.connection.environment);
+        tokio::select! {
+            Some(()) = OptionFuture::from(logout) => {}
+            () = both_ways(&mut down, &mut up) => {}
+            () = wait_until_idle(&activity, idle, &caller) => {}
+            () = caller.connection.listener.drain.wait_for(DrainStage::Aborted) => {}
+            () = poll_fn(|cx| permit.poll_close(cx)) => {}
+        }
+        caller.count_bytes();
+        drop((permit, in_flight));
+    });
+}
+
+/// Copies each way until its reader has no more. An error in one direction does not end the other: a side that no longer reads may still
+/// send. Errors are dropped, because both connections are closed afterwards.
+async fn both_ways(down: &mut (impl AsyncRead + AsyncWrite + Unpin), up: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
+    let (mut from_caller, mut to_caller) = split(down);
+    let (mut from_endpoint, mut to_endpoint) = split(up);
+    let upwards = async {
+        let _ = copy(&mut from_caller, &mut to_endpoint).await;
+        let _ = to_endpoint.shutdown().await;
+    };
+    let downwards = async {
+        let _ = copy(&mut from_endpoint, &mut to_caller).await;
+        let _ = to_caller.shutdown().await;
+    };
+    futures_util::future::join(upwards, downwards).await;
+}
+
+async fn wait_until_idle(activity: &AtomicU64, idle: Duration, caller: &TunnelCaller) {
+    let mut seen = 0;
+    loop {
+        tokio::time::sleep(idle).await;
+        caller.count_bytes();
+        let now = activity.load(Relaxed);
+        if now == seen {
+            return;
+        }
+        seen = now;
+    }
+}
+
+/// The endpoint's half of a tunnel. Bytes that were read together with its response head come first.
+struct UpstreamHalf {
+    first: Bytes,
+    stream: BoxStream,
+}
+
+impl AsyncRead for UpstreamHalf {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.first.is_empty() {
+            return Pin::new(&mut self.stream).poll_read(cx, buf);
+        }
+        let here = self.first.len().min(buf.remaining());
+        buf.put_slice(&self.first[..here]);
+        self.first.advance(here);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for UpstreamHalf {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+struct ActivityStream<'a, S> {
+    io: S,
+    activity: &'a AtomicU64,
+    read: &'a AtomicU64,
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for ActivityStream<'_, S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        let read = Pin::new(&mut self.io).poll_read(cx, buf);
+        if read.is_ready() {
+            self.read.fetch_add((buf.filled().len() - before) as u64, Relaxed);
+            self.activity.fetch_add(1, Relaxed);
+        }
+        read
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for ActivityStream<'_, S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

@@ -58,7 +58,9 @@ pub(super) async fn keep_calling(ledger: SharedLedger, mut rng: SeededRng, from:
                 Some(earlier) => Call { ended: None, answer: None, ..Call { node, ..earlier.clone() } },
                 None => {
                     let team = rng.below(2);
-                    Call::draw(&mut rng, node, &ledger.current[team], from, &habits)
+                    let call = Call::draw(&mut rng, node, &ledger.current[team], from, &habits);
+                    let mcp_session = if rng.one_in(4) { None } else { ledger.mcp_sessions.get(&call.path).cloned() };
+                    Call { mcp_session, ..call }
                 }
             }
         };
@@ -119,6 +121,7 @@ pub(super) fn headers(call: &Call, key: Option<&str>) -> Vec<(&'static str, Stri
         ("authorization", bearer(call)),
         ("x-api-key", key.filter(|_| !call.is_of_browser()).map(String::from)),
         ("cookie", cookies),
+        ("mcp-session-id", call.mcp_session.clone()),
         ("x-beta", flag(call.is_beta, "1")),
         ("x-shopper", flag(call.is_shopper, "shopper")),
         ("origin", flag(call.is_of_app(), "https://app.test")),
@@ -191,6 +194,7 @@ async fn read(call: &Call, response: Response<Incoming>) -> Result<Answer, Box<d
         cache_control: header("cache-control").unwrap_or_default(),
         made: header("x-made").and_then(|made| made.parse().ok()),
         message_id: header("x-shoal-message-id"),
+        mcp_session: header("mcp-session-id").filter(|id| id.contains('.')),
         etag: header("etag"),
         session,
         body,

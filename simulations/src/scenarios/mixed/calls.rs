@@ -66,6 +66,7 @@ pub(super) struct Call {
     pub(super) is_foreign: bool,
     /// The load balancer cookie that the request sends back, with the number of the call that received it.
     pub(super) returned: Option<(usize, String)>,
+    pub(super) mcp_session: Option<String>,
     /// Whether the request counts against quotas.
     pub(super) is_shopper: bool,
     pub(super) prefers_async: bool,
@@ -94,6 +95,8 @@ pub(super) struct Answer {
     pub(super) session: Option<String>,
     /// The name and value of the load balancer cookie that the response sets.
     pub(super) sticky: Option<String>,
+    /// The id of an MCP session, if the gateway has marked it.
+    pub(super) mcp_session: Option<String>,
     pub(super) cache_control: String,
     /// What the caller has now: the body if it is JSON, or the copy that a 304 has confirmed.
     pub(super) body: Value,
@@ -117,6 +120,7 @@ impl Call {
             is_beta: false,
             is_foreign: false,
             returned: None,
+            mcp_session: None,
             is_shopper: false,
             prefers_async: false,
             is_valid: true,

@@ -1,13 +1,14 @@
-//! Counts which route features have served requests together, and which have served requests during each operator action.
+//! Counts which features have acted on one route, and which have served requests during each operator action.
 //!
 //! Each run writes that into its trace, and a sweep adds up the lines of all its runs.
 
 use super::{
+    calls::Call,
     features::{FEATURES, Names, with_feature},
     known::KNOWN_FAILURES,
-    ledger::{Ledger, SpanKind},
+    ledger::{Arrival, Ledger, SpanKind},
     plan::{ACTIONS, ROUND, VIEW},
-    routes::SLOTS,
+    routes::{Role, SLOTS},
     texts,
 };
 use std::{
@@ -18,14 +19,14 @@ use std::{
 /// The label in the host column of the trace lines that record coverage.
 const COUNTED: &str = "counted";
 
-/// Writes the features of each route that has served a request, and those that have served one during each action.
+/// Writes the features of each route that have acted on a request, and those that have served one during each action.
 pub(super) fn write(ledger: &Ledger, known: &BTreeSet<&str>) {
-    let mut routes = BTreeSet::<&Names>::new();
+    let mut routes = BTreeMap::<&Names, Names>::new();
     let mut met = BTreeMap::<&str, Names>::new();
     for call in ledger.calls.iter().filter(|call| call.is_served()) {
         let possible: BTreeSet<Option<&Names>> = ledger.routes_for(call).into_iter().map(|route| Some(&route?.features)).collect();
         let (Some(Some(features)), 1) = (possible.first(), possible.len()) else { continue };
-        routes.insert(features);
+        routes.entry(features).or_default().extend(features.iter().filter(|feature| has_acted(feature, call, ledger)));
         for span in ledger.spans.iter().filter(|span| (span.from..=span.until).contains(&call.sent)) {
             if let SpanKind::Action(action) = span.kind {
                 met.entry(action).or_default().extend(*features);
@@ -33,7 +34,7 @@ pub(super) fn write(ledger: &Ledger, known: &BTreeSet<&str>) {
         }
     }
     let words = |names: &Names| names.iter().copied().collect::<Vec<_>>().join(" ");
-    for features in routes {
+    for features in routes.values() {
         ledger.trace.line(COUNTED, format_args!("together: {}", words(features)));
     }
     for (action, features) in &met {
@@ -41,6 +42,24 @@ pub(super) fn write(ledger: &Ledger, known: &BTreeSet<&str>) {
     }
     for what in known {
         ledger.trace.line(COUNTED, format_args!("known: {what}"));
+    }
+}
+
+/// Whether a feature of its route has acted on a request that was served. Most act on every request.
+fn has_acted(feature: &str, call: &Call, ledger: &Ledger) -> bool {
+    let arrival = call.answer.as_ref().and_then(|answer| answer.made).map(|made| &ledger.arrivals[made]);
+    let is_of = |role| arrival.is_some_and(|arrival| arrival.role == role);
+    let is_for_call = |arrival: &Arrival| arrival.header("x-case").and_then(|case| case.parse().ok()) == Some(call.case);
+    match feature {
+        "split" => is_of(Role::Side),
+        "fallback" | "fallback.statuses" => is_of(Role::Fallback),
+        "operations.service" => is_of(Role::Operation),
+        "operations.refund" => call.is_refund(),
+        "mcp" => call.mcp_session.is_some() && arrival.is_some(),
+        "mirror" => ledger.mirrored.iter().any(is_for_call),
+        "cache" | "cache.stale" => arrival.is_some_and(|arrival| !is_for_call(arrival)),
+        _ if feature.starts_with("enqueue") || feature.starts_with("queue.") => call.status() == Some(202),
+        _ => true,
     }
 }
 
@@ -78,9 +97,7 @@ impl Coverage {
             ACTIONS.into_iter().chain([VIEW]).flat_map(|action| names().map(move |name| (action, name))).collect();
         let mut text = String::new();
         let mut is_whole = true;
-        for (what, all) in
-            [("pairs of features have served requests on one route", pairs), ("pairs of action and feature have met", meetings)]
-        {
+        for (what, all) in [("pairs of features have acted on one route", pairs), ("pairs of action and feature have met", meetings)] {
             let missing: Vec<String> = (all.iter().filter(|(one, other)| !self.pairs.contains(&(one.to_string(), other.to_string()))))
                 .map(|(one, other)| format!("{one} + {other}"))
                 .collect();

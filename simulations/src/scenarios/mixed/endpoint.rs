@@ -5,7 +5,7 @@ use super::{
     ext_proc::{self, EXT_PROC_PORT},
     issuer::{self, ISSUER_PORT},
     ledger::{Arrival, SharedLedger},
-    routes::{Site, TEAMS},
+    routes::{Role, Site, TEAMS},
 };
 use crate::{rng::SeededRng, shim, trace::content_hash};
 use bytes::Bytes;
@@ -43,8 +43,8 @@ pub(super) const PROCESSOR_REFUSES: u16 = 406;
 /// A card number that appears in each endpoint response and in a static file, and that a processor masks.
 pub(super) const CARD: &str = "4111-1111";
 
-/// The id of a session of MCP, which each answer has.
-pub(super) const SESSION: &str = "session-1";
+/// The start of the id of an MCP session, which each answer has. The endpoint's port follows.
+pub(super) const SESSION: &str = "session-";
 
 /// A header that all callers send, and the OpenAPI documents require.
 pub(super) const TENANT: &str = "x-tenant";
@@ -55,8 +55,8 @@ const SITES: [Site; 3] = [Site::Right, Site::Wrong, Site::Failing];
 const SLOW_ONE_IN: u64 = 10;
 const SLOW: Duration = Duration::from_millis(300);
 
-pub(super) fn port(team: usize, site: Site) -> u16 {
-    9000 + 10 * site as u16 + team as u16
+pub(super) fn port(team: usize, site: Site, role: Role) -> u16 {
+    9000 + 100 * role as u16 + 10 * site as u16 + team as u16
 }
 
 /// How the endpoint names a caller whose credential no route has checked.
@@ -69,12 +69,13 @@ struct Endpoint {
     seed: u64,
     port: u16,
     /// The team that this endpoint belongs to, and how it responds. `None` for the collector, the processor, the mirror and the issuer.
-    of: Option<(usize, Site)>,
+    of: Option<(usize, Site, Role)>,
     ledger: SharedLedger,
 }
 
 pub(super) async fn serve(seed: u64, ledger: SharedLedger) -> turmoil::Result {
-    let sites = (0..TEAMS.len()).flat_map(|team| SITES.map(|site| (port(team, site), Some((team, site)))));
+    let sites = (0..TEAMS.len()).flat_map(|team| SITES.map(|site| (team, site)));
+    let sites = sites.flat_map(|(team, site)| Role::ALL.map(|role| (port(team, site, role), Some((team, site, role)))));
     for (port, of) in sites.chain([COLLECTOR_PORT, PROCESSOR_PORT, EXT_PROC_PORT, MIRROR_PORT, ISSUER_PORT].map(|port| (port, None))) {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
         let endpoint = Endpoint { seed, port, of, ledger: ledger.clone() };
@@ -130,16 +131,23 @@ impl Endpoint {
         if self.port == MIRROR_PORT {
             return self.answer_copy(head, &body).await;
         }
-        let Some((team, site)) = self.of else {
+        let Some((team, site, role)) = self.of else {
             self.ledger.lock().look_for_secrets("a trace or a log record for the collector", &String::from_utf8_lossy(&body));
             return Ok(Response::default());
         };
         if head.uri.path() == "/healthz" {
-            return Ok(Response::default());
+            let status = if role == Role::First && self.ledger.lock().fails_probes { 503 } else { 200 };
+            return Response::builder().status(status).body(Full::default()).map_err(io::Error::other);
         }
         let status = match site {
             Site::Right if self.ledger.lock().is_away[team] => 503,
-            Site::Right if is_throttled(&head.headers, &body) => 429,
+            Site::Right if role != Role::Operation && is_throttled(&head.headers, &body) => {
+                if head.headers["x-refusal"] == "402" {
+                    402
+                } else {
+                    429
+                }
+            }
             Site::Right => 200,
             Site::Wrong => 404,
             Site::Failing => 500,
@@ -148,6 +156,7 @@ impl Endpoint {
             at: shim::elapsed(),
             team,
             site,
+            role,
             status,
             target: head.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
             body: serde_json::from_slice(&body).unwrap_or_default(),
@@ -157,12 +166,16 @@ impl Endpoint {
         let (number, mut version) = {
             let mut ledger = self.ledger.lock();
             let number = ledger.arrivals.len();
-            ledger.trace.line("store", format_args!("e{number}: {} {path} at the {site:?} site of {}", head.method, TEAMS[team]));
+            ledger
+                .trace
+                .line("store", format_args!("e{number}: {} {path} at {role:?} of the {site:?} site of {}", head.method, TEAMS[team]));
             ledger.arrivals.push(arrival.clone());
             (number, ledger.version(&path))
         };
         let response = Response::builder().header("x-made", number).header("content-type", "application/json");
+        let response = response.header("mcp-session-id", format!("{SESSION}{}", self.port));
         if status != 200 {
+            let response = if status == 429 && number.is_multiple_of(4) { response.header("retry-after", 1) } else { response };
             return response.status(status).body(Full::from("{}")).map_err(io::Error::other);
         }
         // A read has the version of its beginning, and a write takes effect at its end, which leaves the most time for a purge to be missed.
@@ -193,6 +206,7 @@ impl Endpoint {
                 at: shim::elapsed(),
                 team,
                 site: Site::Right,
+                role: Role::First,
                 status: 200,
                 target,
                 headers: head.headers,
@@ -239,7 +253,7 @@ fn respond(
         response = response.header("content-encoding", "gzip");
     }
     let etag = format!("\"{:016x}\"", content_hash(&body));
-    response = response.header("etag", &etag).header("x-units", 1).header("mcp-session-id", SESSION);
+    response = response.header("etag", &etag).header("x-units", 1);
     if path.ends_with("/items/1") {
         response = response.header("cache-control", "max-age=3600");
     }

@@ -116,7 +116,9 @@ pub(super) const FEATURES: &[Feature] = &[
     route("mcp", "mcp = true\noperations.'*' = {}"),
     route("operations.refund", "operations.refund = { require = 'client_ip == \"192.168.0.2\"', request.set.x-kind = 'refund' }")
         .with(BY_BODY),
-    route("fallback", "fallback = { service = '$SERVICE-spare', request.set.x-attempt = 'second' }"),
+    route("operations.service", "operations.order.service = '$SERVICE-own'").with(&["operations_by"]),
+    route("fallback", "fallback = { service = '$SERVICE-spare', request.set.x-attempt.expr = '\"second\"' }"),
+    route("fallback.statuses", "fallback.statuses = [402, 429, 500, 503]").with(&["fallback"]),
     route("compress", "compress = true"),
     route("cache", "cache = { ttl = '1h', tags = ['$TEAM'] }"),
     route("cache.stale", "cache = { ttl = '1s', tags = ['$TEAM'], stale_while_revalidate = '1h', stale_if_error = '1h' }"),

@@ -5,7 +5,7 @@ use super::{
     calls::{Answer, Call, Who},
     features::Names,
     promises::{Finding, Promise},
-    routes::{Document, Route, Site, TEAMS},
+    routes::{Document, Role, Route, Site, TEAMS},
     texts::SECRET_MARK,
 };
 use crate::{shim, trace::Trace};
@@ -37,6 +37,10 @@ pub(super) struct Ledger {
     pub(super) strikes_wanted: usize,
     /// For each team, whether its endpoints answer 503.
     pub(super) is_away: [bool; TEAMS.len()],
+    /// Whether the first endpoint of each route fails its health probes.
+    pub(super) fails_probes: bool,
+    /// The last MCP session that has begun for each path.
+    pub(super) mcp_sessions: BTreeMap<String, String>,
     pub(super) keys: Vec<ApiKey>,
     pub(super) calls: Vec<Call>,
     /// The number of requests to the login pages, which are not recorded in `calls`.
@@ -80,6 +84,7 @@ pub(super) struct Arrival {
     pub(super) at: Duration,
     pub(super) team: usize,
     pub(super) site: Site,
+    pub(super) role: Role,
     pub(super) status: u16,
     pub(super) target: String,
     pub(super) headers: HeaderMap,
@@ -121,6 +126,11 @@ pub(super) enum SpanKind {
         node: usize,
         is_killed: bool,
     },
+    /// A period in which all nodes know that the first endpoint of this route is drained or unhealthy.
+    KnownDown {
+        team: usize,
+        slot: usize,
+    },
     /// A period whose writes the node has lost, because its disk was replaced.
     Unwritten {
         node: usize,
@@ -142,11 +152,6 @@ impl SharedLedger {
 }
 
 impl Arrival {
-    /// Whether this request was sent to its route's fallback service.
-    pub(super) fn is_failover(&self) -> bool {
-        self.header("x-attempt").is_some_and(|attempt| attempt == "second")
-    }
-
     pub(super) fn header(&self, name: &str) -> Option<String> {
         self.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
     }
@@ -182,6 +187,14 @@ impl Ledger {
         }
         if let Some(cookie) = answer.as_ref().and_then(|answer| answer.sticky.clone()) {
             self.cookies.insert(call.path.clone(), (number, cookie));
+        }
+        match answer.as_ref().map(|answer| &answer.mcp_session) {
+            Some(Some(session)) => _ = self.mcp_sessions.insert(call.path.clone(), session.clone()),
+            // A client begins anew when its session is gone.
+            Some(None) if call.mcp_session.is_some() && answer.as_ref().is_some_and(|it| it.status == 404 || it.made.is_some()) => {
+                _ = self.mcp_sessions.remove(&call.path)
+            }
+            _ => {}
         }
         let renewed = answer.as_ref().and_then(|answer| answer.session.clone()).filter(|value| call.is_of_browser() && !value.is_empty());
         if let Some((key, value)) = call.key.zip(renewed) {

@@ -1,7 +1,7 @@
 //! The simulated operators. They set up the cluster, carry out the planned steps in order, and fetch usage and queue counts at the end.
 //!
 //! This file has the code that the steps share. `changes`, `folders` and `refusals` change the configuration, `accidents` disrupts nodes,
-//! `bans` bans a caller, `logins` signs browsers in and out, and `inspection` has the read-only steps.
+//! `outages` endpoints, `bans` bans a caller, `logins` signs browsers in and out, and `inspection` has the read-only steps.
 
 mod accidents;
 mod bans;
@@ -9,6 +9,7 @@ mod changes;
 mod folders;
 mod inspection;
 mod logins;
+mod outages;
 mod problems;
 mod refusals;
 
@@ -18,7 +19,7 @@ use super::{
     calls::{Call, Place, Who},
     ledger::{ApiKey, NEVER, SharedLedger, SpanKind},
     machines::{Machines, Reply},
-    plan::{Step, VIEW},
+    plan::{Step, TAKE_OUT, VIEW},
     promises::Promise,
     routes::{Document, SLOTS, TEAMS},
     texts::QUOTA,
@@ -50,7 +51,8 @@ impl Operator {
 
     pub(super) async fn work(mut self) -> turmoil::Result {
         self.set_up().await?;
-        for step in self.machines.plan.steps.clone().into_iter().chain([Step { action: VIEW, seed: 0 }]) {
+        let outage = (!self.routes_with_alternatives().is_empty()).then_some(Step { action: TAKE_OUT, seed: 0 });
+        for step in outage.into_iter().chain(self.machines.plan.steps.clone()).chain([Step { action: VIEW, seed: 0 }]) {
             sleep(PAUSE).await;
             if self.ledger.lock().ready_nodes().len() < self.machines.members.len() {
                 // A node has not come back, which is noted.
@@ -126,6 +128,7 @@ impl Operator {
             "revoke" => self.revoke().await,
             "roll-back" => self.roll_back(team).await,
             "rotate" => self.rotate(team).await,
+            TAKE_OUT => self.take_out().await,
             VIEW => self.view().await,
             unknown => unreachable!("{unknown} is not an action"),
         }

@@ -37,6 +37,9 @@ pub(super) const ACTIONS: [&str; 20] = [
 /// The name of the last action of each run, in which a viewer reads every admin API path and compares draft configurations.
 pub(super) const VIEW: &str = "view";
 
+/// The name of the first action of a run with fallbacks or MCP sessions, which takes endpoints out of rotation.
+pub(super) const TAKE_OUT: &str = "take-out";
+
 /// The number of consecutive seeds that together cover every pair of features about equally often.
 pub(super) const ROUND: u64 = 300;
 

@@ -4,6 +4,7 @@
 
 mod accounts;
 mod answers;
+mod destinations;
 mod effects;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,8 @@ pub(super) enum Promise {
     Undo,
     Teams,
     Truth,
+    Failover,
+    Sessions,
 }
 
 impl Promise {
@@ -45,6 +48,8 @@ impl Promise {
             Self::Undo => (185, "undo: a change that fails is taken back, and leaves nothing behind"),
             Self::Teams => (186, "teams: the requests and changes of a team succeed, whatever the other does or loses"),
             Self::Truth => (187, "truth: `explain`, readiness and the answers to orders agree with what happens"),
+            Self::Failover => (188, "failover: no request goes to a service that is known to be down while its fallback is usable"),
+            Self::Sessions => (189, "sessions: a request of an MCP session reaches its replica or none"),
         }
     }
 }
@@ -76,7 +81,8 @@ pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
         found.extend(checks.iter().chain(&effects).filter_map(|check| check(ledger, call)));
     }
     for arrival in &ledger.arrivals {
-        found.extend([reaches_endpoint, session_passed_on, answers::own_request].iter().filter_map(|check| check(ledger, arrival)));
+        let checks = [reaches_endpoint, session_passed_on, answers::own_request, destinations::passes_over, destinations::reaches_replica];
+        found.extend(checks.iter().filter_map(|check| check(ledger, arrival)));
     }
     for copy in &ledger.mirrored {
         found.extend([reaches_endpoint, session_passed_on, answers::own_copy].iter().filter_map(|check| check(ledger, copy)));

@@ -42,6 +42,22 @@ pub(super) enum Site {
     Failing,
 }
 
+/// The endpoints that a route may have. Each has a port of its own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Role {
+    First,
+    /// The second endpoint of the first service, on a route with `mcp`.
+    Replica,
+    /// The other side of a split.
+    Side,
+    Fallback,
+    Operation,
+}
+
+impl Role {
+    pub(super) const ALL: [Self; 5] = [Self::First, Self::Replica, Self::Side, Self::Fallback, Self::Operation];
+}
+
 impl Document {
     /// Returns the route that handles a request. A `transparent` route does not if the path without its `;` parameters, as an endpoint may
     /// read it, belongs to another route.
@@ -70,6 +86,20 @@ impl Route {
 
     pub(super) fn has(&self, feature: &str) -> bool {
         self.features.contains(feature)
+    }
+
+    /// Whether the service of this endpoint has a feature. The route's other services have those that its first service lacks, so that
+    /// it shows when a setting is read from the wrong one.
+    pub(super) fn has_at(&self, role: Role, feature: &str) -> bool {
+        match (role, feature) {
+            (Role::First | Role::Replica, _) => self.has(feature),
+            // The sides of a split need the same document. The others exclude each other.
+            (_, "service.openapi" | "service.discovery" | "service.socket") | (Role::Side, "service.balance" | "service.cookie") => {
+                self.has(feature)
+            }
+            (_, "service.balance" | "service.cookie") => false,
+            _ => !self.has(feature),
+        }
     }
 
     /// Whether the route sends requests to a service, directly or through a queue.
@@ -130,10 +160,13 @@ impl Route {
         path.contains("/hidden/1")
     }
 
-    /// Whether the route refuses the request's `Origin`. An MCP route without authentication refuses origins that its `cors` does not list.
+    /// Whether the route refuses the request's `Origin`. For a caller without a credential, an MCP route admits only those of its `cors`.
     fn refuses_origin(&self, call: &Call) -> bool {
         let is_unknown = call.is_foreign && call.is_write() || call.is_of_app() && !self.has("cors");
-        is_unknown && self.has("mcp") && !has_any(&self.features, AUTH) && !self.has("auth.optional")
+        is_unknown
+            && self.has("mcp")
+            && !has_any(&self.features, AUTH)
+            && !(self.has("auth.optional") && call.who != Who::Nobody && !call.is_of_browser())
     }
 
     /// Whether the caller may pass. `is_key_valid` counts only for callers with an API key or a session.

@@ -3,9 +3,9 @@
 use super::{
     endpoint::{COLLECTOR_PORT, MIRROR_PORT, PROCESSOR_PORT, STORE, TENANT, port},
     ext_proc::EXT_PROC_PORT,
-    features::{CACHE, Names, feature, has_any},
+    features::{CACHE, FEATURES, Names, feature, has_any},
     issuer,
-    routes::{Document, Route, SLOTS, TEAMS},
+    routes::{Document, Role, Route, SLOTS, TEAMS},
 };
 use crate::scenarios::cluster::{loopback, node_sections, plan::ClusterPlan};
 use config::ConfigSource;
@@ -161,25 +161,24 @@ fn try_document_text(document: &Document) -> Result<String, String> {
 /// A route with its services, its API and its queue.
 fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table, String> {
     let team = TEAMS[document.team];
-    let port = port(document.team, route.site);
+    let port = |role| port(document.team, route.site, role);
     let name = format!("{team}-{slot}");
     let fill = |text: &str| {
         let text = text.replace("$TEAM_KEY", &secret_variable(document.team)).replace("$TEAM", team).replace("$ID", &route.id);
-        let text = text.replace("$SERVICE", &name).replace("$QUEUE", &route.queue).replace("$PORT", &port.to_string());
+        let text = text.replace("$SERVICE", &name).replace("$QUEUE", &route.queue);
         table(&text.replace("$SECRET", &secret_file(document.team, document.secret)))
     };
     let mut keys = table(&format!("match = '/{team}{}'", SLOTS[slot]));
-    let mut service = Table::new();
     let mut queue = fill("deliver = { service = '$SERVICE', backoff = '1s', attempts = 3 }");
     for feature in route.features.iter().map(|name| feature(name)) {
         merge(&mut keys, fill(feature.route))?;
-        merge(&mut service, fill(feature.service))?;
         merge(&mut queue, fill(feature.queue))?;
     }
     if route.has("fallback") {
         // What the cache fetches has no failover, so only writes are throttled beside it.
         let attempt = if has_any(&route.features, CACHE) { "first-if-written" } else { "first" };
-        merge(&mut keys, table(&format!("request.set.x-attempt = '{attempt}'")))?;
+        let status = if route.has("fallback.statuses") { 402 } else { 429 };
+        merge(&mut keys, table(&format!("request.set = {{ x-attempt = '{attempt}', x-refusal = '{status}' }}")))?;
     }
     keys.entry("auth").or_insert("none".into());
     let mut tables = Table::new();
@@ -187,15 +186,22 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
         if !["split", "api", "enqueue"].iter().any(|other| route.has(other)) {
             keys.insert("service".into(), name.as_str().into());
         }
-        if !route.has("service.discovery") {
-            service.entry("endpoints").or_insert(vec![format!("http://{STORE}:{port}")].into());
+        let others = [("split", Role::Side, "-b"), ("fallback", Role::Fallback, "-spare"), ("operations.service", Role::Operation, "-own")];
+        let others = others.into_iter().filter(|(feature, ..)| route.has(feature)).map(|(_, role, ending)| (role, ending));
+        let mut services = Table::new();
+        for (role, ending) in others.chain([(Role::First, "")]) {
+            let mut service = Table::new();
+            for feature in FEATURES.iter().filter(|feature| !feature.service.is_empty() && route.has_at(role, feature.name)) {
+                merge(&mut service, fill(&feature.service.replace("$PORT", &port(role).to_string())))?;
+            }
+            if !route.has("service.discovery") {
+                let roles = [role].into_iter().chain((role == Role::First && route.has("mcp")).then_some(Role::Replica));
+                service.entry("endpoints").or_insert(roles.map(|role| format!("http://{STORE}:{}", port(role))).collect::<Vec<_>>().into());
+            }
+            services.insert(format!("{name}{ending}"), service.into());
         }
-        let second = route.has("split").then(|| (format!("{name}-b"), service.clone().into()));
-        // It has neither the credentials nor the cookie of the first service.
-        let shared = Table::from_iter(service.clone().into_iter().filter(|(key, _)| key != "credentials" && key != "balance"));
-        let spare = route.has("fallback").then(|| (format!("{name}-spare"), shared.into()));
-        tables.insert("service".into(), Table::from_iter(second.into_iter().chain(spare).chain([(name.clone(), service.into())])).into());
-    } else if !service.is_empty() {
+        tables.insert("service".into(), services.into());
+    } else if route.features.iter().any(|name| !feature(name).service.is_empty()) {
         return Err("the route has no service".into());
     }
     if route.has("api") {

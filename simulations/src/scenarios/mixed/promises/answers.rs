@@ -8,7 +8,7 @@ use super::{
         endpoint::name_of_credential,
         features::{CACHE, PROCESS, has_any},
         ledger::{Arrival, DataChange, Ledger, SpanKind},
-        routes::{Route, TEAMS},
+        routes::{Role, Route, TEAMS},
         texts::secret,
     },
     Finding, Promise, calls_of, is_in_trouble,
@@ -106,18 +106,23 @@ fn lacks(ledger: &Ledger, arrival: &Arrival, call: &Call, route: &Route) -> Opti
         ("request.claim", has("x-name") || !matches!(call.who, Who::Ann | Who::Jorg | Who::Dana | Who::Ole)),
         ("transparent", arrival.target.contains(&call.path) || route.has_queue() || has_any(&route.features, PROCESS)),
         ("operations.refund", has("x-kind") == call.is_refund()),
+        ("operations.service", (arrival.role == Role::Operation) == (call.is_write() && !call.is_refund())),
+        ("fallback", (arrival.role == Role::Fallback) == arrival.header("x-attempt").is_some_and(|attempt| attempt == "second")),
+        ("mcp", has("mcp-session-id") == call.mcp_session.is_some()),
         ("request.query", arrival.target.contains("api_key=")),
         ("request.json", !call.is_write() || arrival.body["price"].is_null() && arrival.body["source"] == "gateway"),
     ];
+    let has_feature = |feature| route.has_at(arrival.role, feature);
     let of_service = [
-        ("service.credentials", if arrival.is_failover() { !has("x-key") } else { arrival.header("x-key").is_some_and(is_current) }),
-        ("service.host", arrival.header("host").is_none_or(|host| host == "store.test")),
-        ("service.base_path", arrival.target.starts_with("/base/") || call.habits.contains(GRPC)),
-        ("service.via", has("via")),
+        ("service.credentials", Some(arrival.header("x-key").is_some_and(|key| !has_feature("service.credentials") || is_current(key)))),
+        ("service.host", arrival.header("host").map(|host| host == "store.test")),
+        ("service.base_path", (!call.habits.contains(GRPC)).then(|| arrival.target.starts_with("/base/"))),
+        ("service.via", Some(has("via"))),
     ];
     // A delivery has the settings that its service has by then.
-    let of_service = of_service.into_iter().filter(|_| !has("x-shoal-message-id"));
-    of_route.into_iter().chain(of_service).find(|(feature, is_sent)| route.has(feature) && !is_sent).map(|(feature, _)| feature)
+    let is_wrong = |(feature, is_sent): &(_, Option<bool>)| !has("x-shoal-message-id") && *is_sent == Some(!has_feature(*feature));
+    let of_route = of_route.into_iter().find(|(feature, is_sent)| route.has(feature) && !is_sent).map(|(feature, _)| feature);
+    of_route.or_else(|| Some(of_service.into_iter().find(is_wrong)?.0))
 }
 
 pub(super) fn fresh(ledger: &Ledger, call: &Call) -> Option<Finding> {

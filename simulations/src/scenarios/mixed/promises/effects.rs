@@ -6,6 +6,7 @@ use super::{
         endpoint::{CARD, SESSION, TENANT},
         features::{AUTH, CACHE, has_any},
         ledger::Ledger,
+        plan::TAKE_OUT,
         routes::Route,
     },
     Finding, Promise, is_in_trouble,
@@ -29,8 +30,8 @@ pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
         (Promise::Fresh, "after a change of `keep`", "gets what was made with another list of kept headers")
     } else if answer.status == 400 && answer.text.contains(TENANT) {
         (Promise::Teams, "refused for a header that it has", "is told that a header is missing")
-    } else if answer.status == 429 && answer.made.is_some() {
-        (Promise::Teams, "no failover", "gets the 429 of the first service")
+    } else if matches!(answer.status, 402 | 429) && answer.made.is_some() {
+        (Promise::Teams, "no failover", "gets the refusal of the first service")
     } else if is_of_store && route.has("mcp") && !answer.text.contains(&format!(".{SESSION}")) {
         (Promise::OwnAnswer, "session without its endpoint", "gets the id of a session without a mark")
     } else if call.habits.contains(GRPC) && answer.made.is_some() && answer.status == 200 && !answer.text.contains("grpc-status") {
@@ -50,9 +51,12 @@ fn may_be_shared(answer: &Answer) -> bool {
 pub(super) fn of_balancer_cookie(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let (answer, route) = with_route(ledger, call).filter(|(answer, route)| answer.status == 200 && route.has("service.cookie"))?;
     let is_fetched = !has_any(&route.features, CACHE) || answer.text.contains("fwd=") && !answer.text.contains("collapsed");
-    answer.made.filter(|made| !ledger.arrivals[*made].is_failover() && is_fetched && !route.has("split"))?;
+    answer.made.filter(|made| route.has_at(ledger.arrivals[*made].role, "service.cookie") && is_fetched && !route.has("split"))?;
     let was_set_here = |earlier: &Call| with_route(ledger, earlier).is_some_and(|(_, own)| std::ptr::eq(own, route) || own == route);
+    let has_moved = || route.has("mcp") && ledger.actions(call.sent, call.ended.unwrap_or(call.sent)).contains(TAKE_OUT);
     let symptom = match (&call.returned, &answer.sticky) {
+        // A session comes before the cookie, and a cookie leaves a drained replica.
+        _ if route.has("mcp") && call.mcp_session.is_some() || has_moved() => return None,
         (None, None) => "no sticky cookie",
         (Some((earlier, _)), Some(_)) if was_set_here(&ledger.calls[*earlier]) => "sticky cookie replaced",
         _ => return None,

@@ -1,7 +1,7 @@
 //! Tests each invariant check with one recorded run that passes it, and one that differs in a single detail and fails it.
 
 use super::{
-    super::{calls::Answer, ledger::SharedLedger, texts::secret},
+    super::{calls::Answer, ledger::SharedLedger, routes::Role, texts::secret},
     *,
 };
 use crate::trace::Trace;
@@ -44,7 +44,7 @@ fn answered(ledger: &mut Ledger, call: Call, at: Duration, status: u16, body: Va
 
 fn arrives(ledger: &mut Ledger, team: usize, site: Site, header: (&'static str, &str)) {
     let headers = [(header.0.parse().expect("a name"), header.1.parse().expect("a value"))].into_iter().collect();
-    ledger.arrivals.push(Arrival { at: s(1), team, site, status: 200, target: "/".into(), headers, body: Value::Null });
+    ledger.arrivals.push(Arrival { at: s(1), team, site, role: Role::First, status: 200, target: "/".into(), headers, body: Value::Null });
 }
 
 #[test]
@@ -167,4 +167,28 @@ fn a_response_for_a_known_caller_must_be_kept_from_shared_caches() {
         symptoms(&["auth"], |ledger| answered(ledger, read(Who::Ann), s(1), 200, stored("ann", 0)).cache_control = said.into())
     };
     assert_eq!((check("private, max-age=60"), check("max-age=60")), (vec![], vec!["shared by a cache in front"]));
+}
+
+#[test]
+fn a_service_that_is_known_to_be_down_must_not_be_asked_beside_its_fallback() {
+    let check = |team| {
+        symptoms(&["fallback"], |ledger| {
+            ledger.begin(SpanKind::KnownDown { team, slot: 0 });
+            answered(ledger, read(Who::Ann), s(1), 200, Value::Null);
+            arrives(ledger, 0, Site::Right, ("x-case", "0"));
+        })
+    };
+    assert_eq!((check(1), check(0)), (vec![], vec!["asked while down"]));
+}
+
+#[test]
+fn a_session_must_not_reach_another_replica() {
+    let check = |session| {
+        symptoms(&[], |ledger| {
+            answered(ledger, read(Who::Ann), s(1), 200, Value::Null);
+            arrives(ledger, 0, Site::Right, ("mcp-session-id", session));
+            ledger.arrivals[0].body = json!({ "case": 0 });
+        })
+    };
+    assert_eq!((check("session-9000"), check("session-9100")), (vec![], vec!["other replica"]));
 }

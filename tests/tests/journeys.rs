@@ -78,6 +78,7 @@ mod journeys {
     mod loops;
     mod mcp;
     mod mirrors;
+    mod models;
     mod moving;
     mod names;
     mod node_overload;

@@ -20,6 +20,7 @@ mod system {
     mod cost;
     mod deadlines;
     mod described;
+    mod destinations;
     mod discovery;
     mod documents;
     mod drain;

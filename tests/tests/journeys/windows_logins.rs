@@ -1,6 +1,6 @@
 //! NTLM and Negotiate sign in a connection. It then belongs to the connection of its caller.
 
-use shoal_tests::{Caller, Gateway, Origin, get, http2, request, wait::until};
+use shoal_tests::{Caller, Gateway, Origin, get, http2, in_front_of, request, wait::until};
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex},
@@ -81,4 +81,23 @@ async fn a_caller_of_http_2_keeps_its_login_to_itself() {
         assert_eq!(get(gateway.main(), "/").await.status, 401);
     }
     assert_eq!(ann.get("/").await.text(), "ann");
+}
+
+#[tokio::test]
+async fn a_login_stays_at_its_side_of_a_split() {
+    let origins = [intranet().await, intranet().await];
+    let services = format!("[service.a]\nendpoints = ['{}']\n[service.b]\nendpoints = ['{}']\n", origins[0].url(), origins[1].url());
+    let gateway = Gateway::start(&(services + "[[route]]\nmatch = '/**'\nsplit = [{ service = 'a' }, { service = 'b' }]")).await;
+    for _ in 0..20 {
+        assert_eq!(sign_in(&gateway, "ann").await.get("/").await.text(), "ann");
+    }
+}
+
+#[tokio::test]
+async fn a_login_at_an_authorisation_service_admits_no_other_caller() {
+    let (checker, origin) = (intranet().await, Origin::saying("200 OK", "ann").await);
+    let provider = format!("[auth.windows]\ntype = 'external'\nurl = '{}/check'\ntimeout = '30s'\n", checker.url());
+    let gateway = Gateway::start(&(provider + &in_front_of(&origin.url(), ""))).await;
+    let mut ann = sign_in(&gateway, "ann").await;
+    assert_eq!((get(gateway.main(), "/").await.status, ann.get("/").await.status), (401, 200));
 }

@@ -181,7 +181,7 @@ async fn placeholders_and_what_a_proxy_says_of_the_url_are_in_the_key() {
     assert_eq!(fetches(&gateway, &[&[here], &[there], &[others[0]], &[others[1]], &[others[2]], &[others[3]]]).await, "1 1 2 3 4 5");
 }
 
-/// Fails for a header that shoal begins to add, until it is decided here and in `request/cache/key.rs` what it means for the cache.
+/// Fails for a header that shoal begins to add, until it is decided here and in `request/features/cache/key.rs` what it means for the cache.
 #[tokio::test]
 async fn every_header_that_shoal_adds_is_in_the_key_or_known_to_change_no_response() {
     let in_key = ["host", "x-forwarded-host", "x-forwarded-proto", "x-shoal-client", "x-shoal-key", "x-shoal-scopes"];

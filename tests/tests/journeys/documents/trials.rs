@@ -138,3 +138,16 @@ async fn the_bans_of_a_trial_end_with_it_if_it_fails_and_stay_if_it_passes() {
     nodes[0].until_page("/v1/bans", |page| page["items"][0]["by"] == "scanning").await;
     other().await.refuses(429, "E4294");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_trial_sees_the_failures_that_a_fallback_covers() {
+    let cluster = Cluster::new();
+    let (good, spare, bad) = (Origin::ok().await, Origin::ok().await, Origin::saying("500 No", "").await);
+    let covered =
+        |origin: &Origin| format!("{}fallback = 'spare'\n[service.spare]\nendpoints = ['{}']\n", forwarding(&origin.url()), spare.url());
+    let nodes = three(&cluster, "trial = [\"node 5s\"]").await;
+    applied(&nodes[0], "shop?now", &covered(&good)).await;
+    let refused = under_open_load(&nodes, "/shop/a", put(&nodes[0], "shop", &covered(&bad))).await;
+    refused.refuses(409, "E9058");
+    assert!(refused.text().contains("before its fallback were 5xx"), "{}", refused.text());
+}

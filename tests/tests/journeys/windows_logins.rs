@@ -101,3 +101,16 @@ async fn a_login_at_an_authorisation_service_admits_no_other_caller() {
     let mut ann = sign_in(&gateway, "ann").await;
     assert_eq!((get(gateway.main(), "/").await.status, ann.get("/").await.status), (401, 200));
 }
+
+#[tokio::test(start_paused = true)]
+async fn idle_callers_with_a_login_leave_the_authorisation_service_to_others() {
+    let (checker, origin) = (intranet().await, Origin::saying("200 OK", "ann").await);
+    let provider = format!("[auth.windows]\ntype = 'external'\nurl = '{}/check'\ntimeout = '30s'\n", checker.url());
+    let node = "[node]\nmax_connections = 1000\nmax_connections_per_address = 1000\n";
+    let gateway = Gateway::start(&[node, &provider, &in_front_of(&origin.url(), "")].concat()).await;
+    let mut idle = Vec::new();
+    for _ in 0..520 {
+        idle.push(sign_in(&gateway, "ann").await);
+    }
+    assert_eq!(checker.open(), idle.len());
+}

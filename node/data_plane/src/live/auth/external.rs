@@ -37,6 +37,7 @@ use std::{
     },
     time::{Instant, SystemTime},
 };
+use tokio::sync::Semaphore;
 
 /// The status that redirects a browser to a login page when the external authorization service answers 401.
 const LOGIN_REDIRECT: StatusCode = StatusCode::FOUND;
@@ -53,6 +54,7 @@ pub struct ExternalAuth {
     /// The path and query of the authorization service's URL.
     path: String,
     upstream: Arc<Upstream>,
+    exchanges: Semaphore,
     /// Whether the service failed to decide about the last request. Checked without a lock.
     is_failing: AtomicBool,
     outages: Mutex<OutageHistory>,
@@ -160,6 +162,7 @@ impl ExternalAuth {
             policy: policy.clone(),
             path,
             upstream: upstreams.without_service(&format!("[auth.{provider}]"), target, tls, connections::POOL, now),
+            exchanges: Semaphore::new(connections::EXCHANGES_MAX),
             is_failing: AtomicBool::new(false),
             outages: Mutex::default(),
             has_logged_undefined: Once::new(),
@@ -188,6 +191,7 @@ impl ExternalAuth {
             ExternalAuthProtocol::Opa => opa_check::request(&self.policy, &self.path, asked),
             ExternalAuthProtocol::Grpc => grpc_check::request(&self.policy, asked),
         };
+        let _permit = self.exchanges.acquire().await.expect("the semaphore is never closed");
         let answer = connections::send(&self.upstream, &request, asked, world).await.map_err(|error| error.to_string())?;
         match self.policy.protocol {
             ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp => http_check::judge(&self.policy, asked, answer),

@@ -20,8 +20,12 @@ use std::{
     time::Duration,
 };
 
+/// The limit on concurrent checks. Further ones wait until their deadline.
+pub(super) const EXCHANGES_MAX: usize = 512;
+
 pub(super) const POOL: PoolPolicy = PoolPolicy {
-    max_connections: 512,
+    // A connection with a Windows login stays open for its caller, so idle callers could use up any limit on connections.
+    max_connections: usize::MAX,
     max_idle: 64,
     warm: 0,
     idle: Duration::from_secs(60),

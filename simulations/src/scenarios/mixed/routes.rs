@@ -98,6 +98,9 @@ impl Route {
                 self.has(feature)
             }
             (_, "service.balance" | "service.cookie") => false,
+            // A PROXY header excludes warm connections and HTTP/2.
+            (_, "service.proxy_protocol") => self.has("service.pool"),
+            (_, "service.protocol") => !self.has(feature) && !self.has("service.pool"),
             _ => !self.has(feature),
         }
     }

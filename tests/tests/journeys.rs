@@ -78,7 +78,7 @@ mod journeys {
     mod loops;
     mod mcp;
     mod mirrors;
-    mod models;
+    mod model_providers;
     mod moving;
     mod names;
     mod node_overload;

@@ -202,6 +202,7 @@ async fn a_transparent_route_caches_by_other_spellings_of_headers_and_is_purged_
     let (node, _cluster) = node(&(service(&origin) + &routes)).await;
     send(&node, "GET /a//b", &["x_shop: other"], "").await;
     assert_eq!(origin.last().fields.get("x_shop"), Some("other"));
+    assert_eq!(origin.take_faults(), ["an underscore in x_shop"]);
     for (is_purged, fetches) in [(false, 2), (false, 2), (true, 3)] {
         if is_purged {
             node.post("/v1/cache/purge", json!({ "urls": ["http://shop.test/a//b"] })).await;

@@ -86,7 +86,7 @@ const SETTINGS: [Setting; 17] = [
     Setting { name: "computed header", edits: "request.set.x-t-method.expr = 'method.lowerAscii()'", ..NONE },
     Setting { name: "processed path", edits: "request.query.set.v = '2'", fields: "x-case: heads\r\n", ..NONE },
     Setting { name: "processed body", route: "validate = '../body.json'", fields: "x-case: bodies\r\n", ..NONE },
-    Setting { name: "cost", route: "limit = '3/h'", undone: "cost = 3", rules: "cost = 1", lines: &["POST /a"; 4], ..NONE },
+    Setting { name: "cost", route: "limit = '3/h per client_ip'", undone: "cost = 3", rules: "cost = 1", lines: &["POST /a"; 4], ..NONE },
     Setting { name: "ban", lines: &["POST /teapot"; 3], ..NONE },
     Setting {
         name: "preflight",

@@ -10,7 +10,11 @@ pub(crate) fn filtered<'n>(json: &str, own: impl Iterator<Item = &'n str>, is_sh
     let members = parts(json, '{')?;
     let list = member(&members, "data")?;
     let id = |model: &str| serde_json::from_str::<String>(member(&parts(model, '{')?, "id")?).ok();
-    let mut models: Vec<_> = parts(list, '[')?.into_iter().filter_map(|model| Some((id(model)?, model.to_string()))).collect();
+    let items = parts(list, '[')?;
+    let mut models: Vec<_> = items.iter().filter_map(|model| Some((id(model)?, model.to_string()))).collect();
+    if models.is_empty() && !items.is_empty() {
+        return None;
+    }
     // A list in pages may have the others elsewhere.
     if member(&members, "has_more").is_none() {
         for id in own {

@@ -29,11 +29,6 @@ pub(crate) fn asking_for_usage(body: &[u8]) -> Option<String> {
     })
 }
 
-/// Whether the body of an error blames the option.
-pub(crate) fn names_options(error: &[u8]) -> bool {
-    [OPTIONS, INCLUDE].iter().any(|name| memmem::find(error, name.as_bytes()).is_some())
-}
-
 /// Removes the events that have usage and no choice from a stream of server-sent events.
 #[derive(Default)]
 pub(crate) struct UsageFilter {

@@ -66,7 +66,7 @@ pub(in crate::request) async fn choose<'a>(
             let name = field.clone();
             let value = hooks.work_on_body(whole.clone(), move |whole| operation_name::field(whole, &name)).await?;
             let position = find(operations, value.as_deref())?;
-            if position.is_none() && whole.is_empty() && cors::preflight_method(parts).is_some() {
+            if position.is_none() && whole.is_empty() && is_plain_preflight(route, &field, checked, parts) {
                 return Ok(());
             }
             let position = position.ok_or(Rejection::Operation(OperationRefusal::Unknown))?;
@@ -101,6 +101,20 @@ pub(in crate::request) async fn choose<'a>(
     Ok(())
 }
 
+/// Whether the request is a preflight that each service gets as such, and from which none can read an operation.
+fn is_plain_preflight(route: &LiveRoute, field: &str, checked: &CheckedRequest<'_>, parts: &Parts) -> bool {
+    let mut served = route.fallbacks().map(|fallback| &*fallback.route).chain([route]);
+    cors::preflight_method(parts).is_some()
+        && served.all(|live| live.route.request.method_for(&parts.method) == Method::OPTIONS)
+        && !parameters(&checked.query).any(|(name, _)| name.split(['[', '.']).any(|part| operation_name::is_same_name(part, field)))
+}
+
+/// The names and values of a query, unescaped.
+fn parameters(query: &str) -> impl Iterator<Item = (String, String)> {
+    let text = |escaped: &str| String::from_utf8_lossy(&unescape(escaped)).into_owned();
+    query.split(['&', ';']).map(|pair| pair.split_once('=').unwrap_or((pair, ""))).map(move |(name, value)| (text(name), text(value)))
+}
+
 fn shown(
     route: &LiveRoute,
     operations: &BodyOperations,
@@ -133,9 +147,7 @@ impl Named<'_> {
         hooks: &mut impl AdmitHooks,
     ) -> Result<(), Rejection> {
         let names = FieldNames::of(live, checked, &parts.method);
-        let text = |escaped: &str| String::from_utf8_lossy(&unescape(escaped)).into_owned();
-        for (name, value) in checked.query.split(['&', ';']).map(|pair| pair.split_once('=').unwrap_or((pair, ""))) {
-            let name = text(name);
+        for (name, value) in parameters(&checked.query) {
             let plain = name.split('[').next().unwrap_or_default();
             // The body may be one field of the message, and a parameter then has that field's name in front.
             let is_of_message = |names: &FieldNames| {
@@ -144,7 +156,7 @@ impl Named<'_> {
             let is_field = operation_name::is_same_name(plain, &self.field) || names.as_ref().is_some_and(is_of_message);
             if is_field
                 && !live.route.request.removes_parameter(name.as_bytes())
-                && find(self.operations, Some(&text(value)))? != Some(self.position)
+                && find(self.operations, Some(&value))? != Some(self.position)
             {
                 return Err(UnclearBody::UrlDiffers.into());
             }

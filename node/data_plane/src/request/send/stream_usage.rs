@@ -9,14 +9,11 @@ use crate::{
     bodies::{
         content_head::{self, ContentHead},
         fault::BodyFault,
-        stream_usage::{OPTIONS, asking_for_usage, names_options},
+        stream_usage::{OPTIONS, asking_for_usage},
     },
     live::snapshot::{LiveRoute, LiveService},
     protocol::incoming_body::IncomingBody,
-    request::{
-        AdmitHooks as _, Answer, CheckedRequest, ForwardTarget, Rejection, RequestContext, ResponseBody, features::bodies,
-        finish::whole_response,
-    },
+    request::{AdmitHooks as _, Answer, CheckedRequest, ForwardTarget, Rejection, RequestContext, ResponseBody, features::bodies},
 };
 use config::{JsonPath, JsonStep, WHOLE_BODY_MAX};
 use http::{HeaderValue, Method, Response, header, uri::PathAndQuery};
@@ -44,7 +41,8 @@ fn is_completion(live: &LiveRoute, service: &LiveService, method: &Method, targe
         && !edited.any(is_options)
 }
 
-/// Forwards a request whose body is in memory. Some providers refuse the option, and then get the request as it was.
+/// Forwards a request whose body is in memory. Some providers refuse the option without naming it, so after any refusal of
+/// the body the request is sent as it was.
 pub(in crate::request) async fn forward(
     prepared: &mut PreparedForward<'_>,
     checked: &CheckedRequest<'_>,
@@ -52,10 +50,7 @@ pub(in crate::request) async fn forward(
 ) -> Answer {
     if let Some(mut asking) = asking(prepared, context).await? {
         let mut response = forward::forward(&prepared.to, &mut asking, &mut context.for_forwarding(prepared, checked)).await?;
-        let size_max = prepared.to.route.route.response.body_max();
-        if !(matches!(response.status().as_u16(), 400 | 422)
-            && names_options(&whole_response::read(&mut response, size_max, context).await?.bytes))
-        {
+        if !matches!(response.status().as_u16(), 400 | 422) {
             response.extensions_mut().insert(UnaskedUsage);
             return Ok(response);
         }

@@ -20,7 +20,7 @@ async fn provider() -> Origin {
             let asked: Value = serde_json::from_slice(&exchange.body().await?).expect("JSON");
             let usage = if asked["stream_options"]["include_usage"] == true { USAGE } else { "" };
             match asked["model"].as_str() {
-                Some("strict") if !usage.is_empty() => exchange.answer("422 No", "", "stream_options is not permitted").await,
+                Some("strict") if !usage.is_empty() => exchange.answer("422 No", "", "a field is not permitted").await,
                 Some("gone") => exchange.answer("400 No", "", "no such model").await,
                 _ => exchange.answer("200 OK", "content-type: text/event-stream\r\n", [TEXT, usage, DONE].concat()).await,
             }
@@ -35,10 +35,11 @@ async fn a_stream_costs_what_its_provider_reports_and_has_only_the_events_that_i
         (json!({ "stream": true }), [TEXT, DONE].concat(), 1, 429),
         (json!({ "stream": true, "stream_options": { "include_usage": true } }), [TEXT, USAGE, DONE].concat(), 1, 429),
         (json!({ "stream": true, "model": "strict" }), [TEXT, DONE].concat(), 2, 200),
-        (json!({ "stream": true, "model": "gone" }), "no such model".into(), 1, 200),
+        (json!({ "stream": true, "model": "gone" }), "no such model".into(), 2, 200),
     ] {
         let origin = provider().await;
-        let (node, _cluster) = node(&(service(&origin) + &route("/**", "service = 'up'\ncost.tokens = 'openai'\nlimit = '800/h'"))).await;
+        let (node, _cluster) =
+            node(&(service(&origin) + &route("/**", "service = 'up'\ncost.tokens = 'openai'\nlimit = '800/h per client_ip'"))).await;
         assert_eq!(send(&node, "POST /v1/chat/completions", &[], &body.to_string()).await.text(), text, "{body}");
         assert_eq!(origin.count(), attempts, "{body}");
         assert_eq!(send(&node, "POST /v1/responses", &[], r#"{"stream":true}"#).await.status, next, "{body}");
@@ -85,4 +86,25 @@ async fn the_list_of_models_has_what_its_caller_may_use() {
         assert_eq!((&*ids.join(" "), send(&node, "GET /v1/models", &[], "").await.status), (listed, 401));
     }
     assert_eq!(origin.count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_data_at_the_path_of_the_list_stays_as_it_is() {
+    let cars = r#"{"data":[{"id":1},{"name":"golf"}]}"#;
+    let origin = Origin::saying("200 OK", cars).await;
+    let keys = "service = 'up'\noperations_by = 'body:model'\noperations = { small = {}, '*' = {} }";
+    let (node, _cluster) = node(&(service(&origin) + &route("/**", keys))).await;
+    assert_eq!(send(&node, "GET /cars/models", &[], "").await.text(), cars);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_preflight_does_not_lead_past_a_closed_list_of_operations() {
+    let origin = Origin::ok().await;
+    let keys = "service = 'up'\noperations_by = 'body:model'\noperations.small = {}";
+    let routes = route("/plain", keys) + &route("/posted", &format!("{keys}\nrequest.method = 'POST'"));
+    let (node, _cluster) = node(&(service(&origin) + &routes)).await;
+    for (line, status) in [("OPTIONS /plain?v=1", 200), ("OPTIONS /plain?m%6Fdel=large", 404), ("OPTIONS /posted", 404)] {
+        let answer = send(&node, line, &["origin: http://a.test", "access-control-request-method: POST"], "").await;
+        assert_eq!(answer.status, status, "{line}");
+    }
 }

@@ -8,6 +8,7 @@
 use super::{API_KEY_TERMS_GROUP, LOST_KEPT, LostEdit, Record, RecordGroup, RecordId, RecordKind, Replica};
 use crate::hybrid_clock::Hlc;
 use bytes::Bytes;
+use memchr::memmem;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const HOUR: u64 = 60 * 60;
@@ -183,7 +184,7 @@ fn revocation(record: &Record) -> Option<(SystemTime, OldRevocation)> {
         Some(end) => (end.stamp, end.stamp.wall_time()),
         None => {
             // An import may have copied the terms of a rotated key into a new record.
-            let is_changed = |terms: &RecordGroup| !terms.before.is_empty() || terms.content.windows(RETIRES.len()).any(|it| it == RETIRES);
+            let is_changed = |terms: &RecordGroup| !terms.before.is_empty() || memmem::find(&terms.content, RETIRES).is_some();
             let terms = record.groups.get(&API_KEY_TERMS_GROUP).filter(|it| record.kind == RecordKind::API_KEY && is_changed(it))?;
             (terms.stamp, record.expires()?.max(terms.stamp.wall_time()))
         }

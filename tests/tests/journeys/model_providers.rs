@@ -103,7 +103,9 @@ async fn a_preflight_does_not_lead_past_a_closed_list_of_operations() {
     let keys = "service = 'up'\noperations_by = 'body:model'\noperations.small = {}";
     let routes = route("/plain", keys) + &route("/posted", &format!("{keys}\nrequest.method = 'POST'"));
     let (node, _cluster) = node(&(service(&origin) + &routes)).await;
-    for (line, status) in [("OPTIONS /plain?v=1", 200), ("OPTIONS /plain?m%6Fdel=large", 404), ("OPTIONS /posted", 404)] {
+    for (line, status) in
+        [("OPTIONS /plain?v=1", 200), ("OPTIONS /plain?m%6Fdel=large", 404), ("OPTIONS /plain?_method=POST", 404), ("OPTIONS /posted", 404)]
+    {
         let answer = send(&node, line, &["origin: http://a.test", "access-control-request-method: POST"], "").await;
         assert_eq!(answer.status, status, "{line}");
     }

@@ -27,6 +27,9 @@ use config::{BodyOperations, LimitMode, OTHER_OPERATIONS};
 use http::{HeaderMap, Method, header, request::Parts, uri::PathAndQuery};
 use std::sync::Arc;
 
+/// Headers from which some frameworks take the method. A browser sends none of them in a preflight.
+const METHOD_OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
+
 /// Replaces `live` by the route's variant for the API operation or MCP tool that the request body names. If the operation refuses the
 /// caller, the request goes on as if the route had refused it.
 pub(in crate::request) async fn choose<'a>(
@@ -106,7 +109,9 @@ fn is_plain_preflight(route: &LiveRoute, field: &str, checked: &CheckedRequest<'
     let mut served = route.fallbacks().map(|fallback| &*fallback.route).chain([route]);
     cors::preflight_method(parts).is_some()
         && served.all(|live| live.route.request.method_for(&parts.method) == Method::OPTIONS)
-        && !parameters(&checked.query).any(|(name, _)| name.split(['[', '.']).any(|part| operation_name::is_same_name(part, field)))
+        && !METHOD_OVERRIDES.iter().any(|name| parts.headers.contains_key(*name))
+        && !parameters(&checked.query)
+            .any(|(name, _)| name == "_method" || name.split(['[', '.']).any(|part| operation_name::is_same_name(part, field)))
 }
 
 /// The names and values of a query, unescaped.

@@ -112,6 +112,7 @@ mod journeys {
     mod targets;
     mod telemetry;
     mod tls;
+    mod tls_sessions;
     mod together;
     mod tokens;
     mod traces;

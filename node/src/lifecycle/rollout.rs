@@ -46,7 +46,7 @@ pub(crate) struct Rollout {
 
 impl Preparation {
     /// Prepares each part of a configuration, and blocks on files. TLS whose files have not changed is taken over from the `previous`
-    /// listeners, with the keys of its session tickets.
+    /// listeners, with its sessions.
     pub(crate) fn new(gateway: &Arc<GatewayConfig>, shared: &SharedState<'_>, previous: &[Arc<ListenerSettings>]) -> Self {
         let disk = shared.world.disk();
         let wall = shared.world.wall_time();

@@ -188,6 +188,7 @@ impl NodeTasks {
                 outbound: outbound.clone(),
                 events: node.telemetry.events.clone(),
                 load,
+                tickets: node.requests.tickets.clone(),
                 bans: node.requests.bans.clone(),
                 supervision: Arc::downgrade(supervision),
                 usage: Arc::downgrade(&node.usage),

@@ -16,6 +16,7 @@ use crate::{
     },
     protocol::{caller_address::address_text, tls::describe_caller_handshake_error},
     request::{
+        boxed,
         connection::{ConnectionContext, TlsSession},
         connection_timer::ConnectionTimer,
         environment::RequestEnvironment,
@@ -66,7 +67,7 @@ impl AcceptedConnection {
         let prepared = tokio::select! {
             biased;
             // Boxed, so that an idle connection does not keep the memory that a handshake needs.
-            prepared = Box::pin(self.prepare(stream)) => prepared,
+            prepared = boxed(|| self.prepare(stream)) => prepared,
             () = live.drain.wait_for(DrainStage::Aborted) => Err(ConnectionRefusal::Draining),
         };
         match prepared {
@@ -85,7 +86,7 @@ impl AcceptedConnection {
         let live = self.listener.clone();
         let prepared = tokio::select! {
             biased;
-            prepared = Box::pin(self.prepare(stream)) => prepared,
+            prepared = boxed(|| self.prepare(stream)) => prepared,
             _ = &mut lost => Err(ConnectionRefusal::Overloaded),
             () = live.drain.wait_for(DrainStage::Aborted) => Err(ConnectionRefusal::Draining),
         };
@@ -135,10 +136,10 @@ impl AcceptedConnection {
             let accepting = async {
                 let hello = LazyConfigAcceptor::new(Acceptor::default(), rewound).await?;
                 has_begun = true;
-                hello.into_stream(server.config()).await
+                hello.into_stream(server.config_of(&settings.listener.name, &self.environment.tickets)).await
             };
             let within = settings.listener.bounds.tls_handshake;
-            let accepted = match tokio::time::timeout(within, accepting).await {
+            let accepted = match tokio::time::timeout(within, Box::pin(accepting)).await {
                 Ok(Ok(accepted)) => accepted,
                 Ok(Err(error)) => {
                     let has_left = matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);

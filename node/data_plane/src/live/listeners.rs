@@ -51,7 +51,7 @@ pub struct LiveListener {
 pub struct ListenerSettings {
     pub listener: Arc<config::ListenerConfig>,
     pub tls: Option<Arc<ServerTls>>,
-    /// A hash of the files that `tls` was made from. If they have not changed, a reload keeps the keys for session tickets.
+    /// A hash of the files that `tls` was made from. If they have not changed, a reload keeps `tls` and its sessions.
     pub tls_fingerprint: u64,
 }
 

@@ -13,7 +13,7 @@
 //! | `membership`  | runs gossip                                                                             |
 //! | `records`     | keeps the replicated records of this node and its peers in sync                         |
 //! | `course`      | applies changes of the membership: which peers to link, which regions are healthy       |
-//! | `memory`      | stores the known peers, and keeps the keyring in step with the peers and with the disk  |
+//! | `memory`      | stores the known peers and the keyring, and shares that and the keys of TLS tickets     |
 //! | `news`        | publishes changes of this node by gossip, and reports failing endpoints to members      |
 //! | `places`      | synchronises cluster-wide concurrency limits with other nodes                           |
 //! | `cache`       | spreads purges, and keeps the connections over which the region shares responses        |
@@ -64,6 +64,7 @@ mod seeds;
 mod session_refreshes;
 mod start_error;
 mod suspect_endpoints;
+mod ticket_sync;
 mod usage_peers;
 mod view_changes;
 
@@ -84,7 +85,7 @@ use crate::{
     },
     membership::member_pages::{AdminPages, DocumentPages, DrainOrders, QueueOrders},
     outbound::Outbound,
-    protocol::tls::ReadFile,
+    protocol::tls::{ReadFile, TicketKeys},
     queues::SigningKeys,
     records::ReplicatedRecords,
     telemetry::{
@@ -156,6 +157,7 @@ pub struct MemberEnvironment {
     pub events: Arc<EventLog>,
     pub load: Arc<Mutex<RegionLoad>>,
     pub bans: Arc<Bans>,
+    pub tickets: Arc<TicketKeys>,
     /// The node's tree of actors. It and the handlers for peers' API requests are weak references, because they hold the [`ClusterNode`].
     pub supervision: Weak<Supervision>,
     pub usage: Weak<crate::usage::Usage>,
@@ -388,6 +390,7 @@ impl ClusterNode {
 
     /// Starts the background tasks, as children of `branch`.
     pub fn start(self: &Arc<Self>, environment: MemberEnvironment, branch: &Arc<SupervisorHandle>) -> Result<(), AddChildError> {
+        environment.tickets.set_keyring(self.keyring().map_or(0, |keyring| keyring.history_digest()));
         self.environment.get_or_init(|| environment);
         // A missing `state_dir` is reported by the check of the configuration.
         if let Some(trouble) = self.store.trouble().filter(|trouble| *trouble != StoreError::NoStateDir) {

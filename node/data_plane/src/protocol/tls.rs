@@ -17,6 +17,7 @@ mod listed_verifier;
 mod loopback;
 mod other_check;
 mod pem;
+mod tickets;
 mod upstream;
 
 pub(crate) use chain_order::ordered_chain;
@@ -25,10 +26,13 @@ pub(crate) use handshake_error::describe_caller_handshake_error;
 pub use handshake_error::describe_handshake_error;
 pub(crate) use issued::{IssuedCertificate, IssuedCertificates};
 pub(crate) use pem::{certified_key, plain_pem};
+pub use tickets::TicketKeys;
 pub use upstream::{SystemRoots, UpstreamTls};
 
 use self::certificates::ServerCertificates;
-use config::{ClientAuth, ListenerTls, TlsVersion};
+use ::aws_lc_rs::digest::{self, Digest};
+use cluster::lock;
+use config::{ClientAuth, ListenerName, ListenerTls, TlsVersion};
 use rustls::{
     ServerConfig, SupportedProtocolVersion,
     crypto::{CryptoProvider, aws_lc_rs},
@@ -36,10 +40,11 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 use std::{
+    collections::BTreeMap,
     io,
     net::IpAddr,
     path::Path,
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::{Duration, SystemTime},
 };
 
@@ -57,6 +62,10 @@ pub type ReadFile<'a> = &'a dyn Fn(&Path) -> io::Result<Vec<u8>>;
 pub struct ServerTls {
     config: Arc<ServerConfig>,
     certificates: Arc<ServerCertificates>,
+    /// A hash of the rules for client certificates, which a resumed session is not checked against again.
+    client_rules: Digest,
+    /// Listeners with equal settings share this, but not their sessions.
+    of_listeners: Mutex<BTreeMap<ListenerName, Arc<ServerConfig>>>,
 }
 
 impl ServerTls {
@@ -88,7 +97,8 @@ impl ServerTls {
             TlsVersion::Tls13 => &[&TLS13],
         };
         let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions)?;
-        let builder = match client_verifier(tls, provider, read)? {
+        let mut rules = digest::Context::new(&digest::SHA256);
+        let builder = match client_verifier(tls, provider, read, &mut rules)? {
             Some(verifier) => builder.with_client_cert_verifier(verifier),
             None => builder.with_no_client_auth(),
         };
@@ -97,9 +107,22 @@ impl ServerTls {
         config.ignore_client_order = !tls.ciphers.is_empty();
         config.ticketer = aws_lc_rs::Ticketer::new()?;
         config.session_storage = ServerSessionMemoryCache::new(SESSIONS_MAX);
-        Ok(Self { config: Arc::new(config), certificates })
+        Ok(Self { config: Arc::new(config), certificates, client_rules: rules.finish(), of_listeners: Mutex::default() })
     }
 
+    /// Returns the settings for a handshake at a listener, with tickets that open wherever `keys` are known.
+    pub(crate) fn config_of(&self, listener: &ListenerName, keys: &Arc<TicketKeys>) -> Arc<ServerConfig> {
+        let new = || {
+            let mut config = ServerConfig::clone(&self.config);
+            let scope = [self.client_rules.as_ref(), listener.as_str().as_bytes()].concat();
+            config.ticketer = Arc::new(tickets::ScopedTickets { keys: keys.clone(), scope });
+            config.session_storage = ServerSessionMemoryCache::new(SESSIONS_MAX);
+            Arc::new(config)
+        };
+        lock(&self.of_listeners).entry(listener.clone()).or_insert_with(new).clone()
+    }
+
+    /// Returns the settings for a handshake whose session resumes only here.
     pub fn config(&self) -> Arc<ServerConfig> {
         self.config.clone()
     }
@@ -165,12 +188,19 @@ fn client_verifier(
     tls: &ListenerTls,
     provider: Arc<CryptoProvider>,
     read: ReadFile<'_>,
+    rules: &mut digest::Context,
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
     if tls.client_auth == ClientAuth::None {
         return Ok(None);
     }
     let file = tls.client_ca.as_deref().ok_or(TlsError::NoClientCa)?;
     let roots = Arc::new(pem::roots(file, read)?);
+    rules.update(&[u8::from(tls.client_auth == ClientAuth::Required)]);
+    for root in &roots.roots {
+        for part in [&root.subject, &root.subject_public_key_info].into_iter().chain(&root.name_constraints) {
+            rules.update(part);
+        }
+    }
     let builder = WebPkiClientVerifier::builder_with_provider(roots, provider);
     let builder = match tls.client_auth {
         ClientAuth::Required => builder,

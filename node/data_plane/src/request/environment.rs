@@ -15,7 +15,7 @@ use crate::{
     },
     membership::cluster_node::ClusterNode,
     outbound::redis::RedisStore,
-    protocol::http2::WindowBudget,
+    protocol::{http2::WindowBudget, tls::TicketKeys},
     queues::{Queues, SigningKeys},
     request::{BodyResources, CopyResources, ListenerPages},
     telemetry::{Telemetry, access_log::UnreadableLine, unreadable_requests::UnreadableCause},
@@ -36,6 +36,7 @@ pub struct RequestEnvironment {
     pub status: Arc<NodeStatus>,
     pub telemetry: Arc<Telemetry>,
     pub connections: Arc<ConnectionCounts>,
+    pub tickets: Arc<TicketKeys>,
     pub pressure: Arc<NodePressure>,
     pub bans: Arc<Bans>,
     /// The memory for receive windows of HTTP/2, which connections to endpoints use as well.

@@ -95,6 +95,7 @@ impl BackgroundTask for ClusterBackgroundTask {
                     biased;
                     why = cluster_node.update_store() => why,
                     never = cluster_node.maintain_keyring() => match never {},
+                    never = cluster_node.share_ticket_keys() => match never {},
                 },
                 ClusterTask::News => tokio::join!(cluster_node.publish_own_info(), cluster_node.report_suspect_endpoints()).0,
                 ClusterTask::Places => cluster_node.sync_places().await,

@@ -70,6 +70,7 @@ impl ClusterNode {
         let Some(keyring) = change(in_use.keyring.as_ref()).filter(|next| in_use.keyring.as_ref() != Some(next)) else { return false };
         // First, so that no locked-out node sees the new keys.
         tls.inspect(|tls| tls.set_lock_outs(keyring.lock_outs()));
+        self.environment().inspect(|environment| environment.tickets.set_keyring(keyring.history_digest()));
         let previous = in_use.keyring.replace(keyring.clone());
         let before = previous.as_ref().unwrap_or(&keyring);
         let is_shared = |purpose| before.changed_at(purpose) != keyring.changed_at(purpose);

@@ -2,7 +2,7 @@
 
 use super::{
     ClusterNode, document_pages, drain_orders, issuer_keys, keyring_survey, keyring_sync, purge_messages, queue_orders, quota_fetch,
-    record_search, record_sync, session_refreshes, suspect_endpoints, usage_peers,
+    record_search, record_sync, session_refreshes, suspect_endpoints, ticket_sync, usage_peers,
 };
 use crate::{
     membership::{
@@ -193,6 +193,9 @@ impl ClusterNode {
     async fn member_page(self: &Arc<Self>, from: &str, ask: AskRequest) -> AskReply {
         if ask.to.is_empty() && ask.path == keyring_sync::PAGE_PATH {
             return reply_with(self.answer_keyring_message(from, &ask.query));
+        }
+        if ask.to.is_empty() && ask.path == ticket_sync::PAGE_PATH {
+            return reply_with(self.take_ticket_keys(from, &ask.query));
         }
         if *ask.to == *self.node_config.name {
             return self.own_page(ask).await;

@@ -41,7 +41,8 @@ const PLAIN: [bool; 256] = {
 /// Whether a string needs no JSON escapes. Most need none, and testing eight bytes at once shows that sooner.
 pub(crate) fn is_plain(text: &[u8]) -> bool {
     let (words, rest) = text.as_chunks();
-    words.iter().all(|word| is_plain_word(u64::from_ne_bytes(*word))) && rest.iter().all(|byte| PLAIN[usize::from(*byte)])
+    let is_plain = |word: &[u8; 8]| is_plain_word(u64::from_ne_bytes(*word));
+    words.iter().all(is_plain) && text.last_chunk().map_or_else(|| rest.iter().all(|byte| PLAIN[usize::from(*byte)]), is_plain)
 }
 
 /// Whether none of the eight bytes in `word` needs a JSON escape. Each part of the expression sets the high bit of the bytes of one kind,

@@ -41,23 +41,28 @@ pub enum ProblemValue<'a> {
 impl ProblemDocument<'_> {
     pub fn to_json(&self) -> Bytes {
         let mut out = Vec::with_capacity(512);
-        out.extend_from_slice(b"{\"type\":");
-        json::write_string(&mut out, self.kind.as_bytes(), TEXT_MAX);
-        member(&mut out, "title", ProblemValue::Text(self.title));
-        member(&mut out, "status", ProblemValue::Number(self.status.as_u16().into()));
-        member(&mut out, "code", ProblemValue::Text(self.code));
-        if let Some(detail) = self.detail {
-            member(&mut out, "detail", ProblemValue::Text(detail));
-        }
-        member(&mut out, "request_id", ProblemValue::Text(self.request_id));
-        if let Some(trace_id) = self.trace_id {
-            member(&mut out, "trace_id", ProblemValue::Text(trace_id));
-        }
+        text(&mut out, b"{\"type\":", Some(self.kind));
+        text(&mut out, b",\"title\":", Some(self.title));
+        out.extend_from_slice(b",\"status\":");
+        out.extend_from_slice(self.status.as_str().as_bytes());
+        text(&mut out, b",\"code\":", Some(self.code));
+        text(&mut out, b",\"detail\":", self.detail);
+        text(&mut out, b",\"request_id\":", Some(self.request_id));
+        text(&mut out, b",\"trace_id\":", self.trace_id);
         for (name, value) in self.extra {
             member(&mut out, name, *value);
         }
         out.extend_from_slice(b"}\n");
         Bytes::from(out)
+    }
+}
+
+/// Writes a member whose name is already JSON, if it has a value.
+#[inline(always)]
+fn text(out: &mut Vec<u8>, name: &[u8], value: Option<&str>) {
+    if let Some(value) = value {
+        out.extend_from_slice(name);
+        json::write_string(out, value.as_bytes(), TEXT_MAX);
     }
 }
 

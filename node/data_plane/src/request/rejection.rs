@@ -444,7 +444,7 @@ impl Rejection {
         match self {
             Self::Limited(limited) => {
                 if let Some(fields) = &limited.fields {
-                    fields.clone().write_to(headers, context.wall_time());
+                    RateLimitFields::clone(fields).write_to(headers, context.wall_time());
                 }
             }
             Self::ConnectionsBusy
@@ -514,8 +514,8 @@ impl Rejection {
             _ => &[],
         };
         let client = context.report.route.as_deref().and_then(|live| client_form::of(live, shape.title, &self.detail(), shape.code));
-        let with_client: Vec<_> = client.iter().flat_map(|it| it.members()).chain(extra.iter().copied()).collect();
-        let extra = &with_client[..];
+        let with_client: Option<Vec<_>> = client.as_ref().map(|it| it.members().chain(extra.iter().copied()).collect());
+        let extra = with_client.as_deref().unwrap_or(extra);
         let body = ProblemDocument {
             status: shape.status,
             code: shape.code,
@@ -532,6 +532,8 @@ impl Rejection {
         let mut response = Response::new(ResponseBody::whole(if head_only { Bytes::new() } else { body }));
         *response.status_mut() = shape.status;
         let headers = response.headers_mut();
+        // With the advice and the request id, the map would have to grow.
+        headers.reserve(8);
         let content_type = client.and_then(|it| it.content_type()).unwrap_or(problem_document::CONTENT_TYPE);
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));

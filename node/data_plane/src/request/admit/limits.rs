@@ -130,7 +130,8 @@ impl KeyInputs<'_> {
                 self.read_part(part, &mut |value| _ = hasher.value(value));
                 return format!("#{:08x}", hasher.finish().parts().0 >> 32);
             }
-            key_part_value(self, part, redact).map_or_else(|| "-".into(), |value| value.chars().take(SHOWN_MAX).collect())
+            let value = key_part_value(self, part, redact).unwrap_or_else(|| "-".into());
+            if value.len() <= SHOWN_MAX { value } else { value.chars().take(SHOWN_MAX).collect() }
         };
         live.limit.key.iter().map(one).collect()
     }

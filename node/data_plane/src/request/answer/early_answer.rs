@@ -18,6 +18,7 @@ use crate::{
         head::CheckedRequest,
         rejection::Rejection,
         response_body::ResponseBody,
+        step::apart,
     },
 };
 use config::{CorsPolicy, Importance};
@@ -75,7 +76,7 @@ pub(in crate::request) async fn respond(
             }
             // A limit may count by a forwarded header.
             checked.write_origin(&mut parts.headers);
-            listener_pages::serve_page(page, &checked, parts, body, context).await
+            apart(|| listener_pages::serve_page(page, &checked, parts, body, context)).await
         }
         EarlyAnswer::Login(visit) => Box::pin(login::respond(visit, body, context)).await,
         EarlyAnswer::Preflight { cors, method } => Ok(own_answer(cors::preflight_response(cors, &parts.headers, &method), context)),

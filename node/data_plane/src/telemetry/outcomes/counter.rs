@@ -90,7 +90,7 @@ impl OutcomeCounter {
     }
 
     pub(crate) fn count(&self, reason: Reason<'_>) {
-        let path = reason.path.map(path_hash);
+        let path = if reason.is_over_own_limit { None } else { reason.path.map(path_hash) };
         let column = if reason.outcome == Outcome::Refused && (reason.is_over_own_limit || path.is_some_and(|path| !self.knows(path))) {
             UNKNOWN_PATH
         } else {

@@ -5,9 +5,11 @@
 
 use crate::dns::{DnsNotFound, DnsQuery, DnsRecord, DnsRecordType, DnsResponse};
 use std::{
+    any::Any,
     future::Future,
     io,
     net::{IpAddr, SocketAddr},
+    os::fd::BorrowedFd,
     path::{Path, PathBuf},
     pin::{Pin, pin},
     sync::Arc,
@@ -19,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A bidirectional byte stream, such as a TCP connection.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static {}
+pub trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin + Any {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static> Stream for T {}
 
@@ -100,11 +102,11 @@ pub trait World: Send + Sync + 'static {
     /// simulation.
     fn repeat_on_thread(&self, _look: Box<dyn FnMut() -> Option<Duration> + Send>) {}
 
-    /// Returns the node's access to files. Once the node serves requests, it must only be used inside [`World::offload`].
+    /// Returns the node's access to files. Once the node serves requests, calls that block belong inside [`World::offload`].
     fn disk(&self) -> Arc<dyn Disk>;
 }
 
-/// Access to files. Every call may block.
+/// Access to files. Every call may block, except those with `cached` in their name.
 pub trait Disk: Send + Sync + 'static {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
 
@@ -125,6 +127,16 @@ pub trait Disk: Send + Sync + 'static {
     /// and `NotFound` for anything else that is no such file, or if a link has appeared in the path meanwhile.
     fn open_to_serve(&self, _path: &Path) -> io::Result<(Box<dyn DiskFile>, FileStamp)> {
         Err(io::ErrorKind::NotFound.into())
+    }
+
+    /// Opens a [local](DiskFile::local) file by a path without links, if the kernel has all that it needs for that in memory.
+    fn open_cached(&self, _path: &Path) -> io::Result<(Box<dyn DiskFile>, FileStamp)> {
+        Err(io::ErrorKind::WouldBlock.into())
+    }
+
+    /// Resolves the links in the path of an existing file from the kernel's memory. Of its errors, only `NotFound` is about the file.
+    fn cached_real_path(&self, _path: &Path) -> io::Result<PathBuf> {
+        Err(io::ErrorKind::WouldBlock.into())
     }
 
     /// Returns the entries of a directory, sorted by name.
@@ -157,6 +169,11 @@ pub trait Disk: Send + Sync + 'static {
 /// An open file. Every call may block.
 pub trait DiskFile: Send + Sync + 'static {
     fn length(&self) -> io::Result<u64>;
+
+    /// The descriptor of a file that is opened to be served, if its file system reads cached pages without asking a server. Never blocks.
+    fn local(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
 
     /// Truncates the file, or extends it with zeros.
     fn resize(&self, length: u64) -> io::Result<()>;

@@ -6,6 +6,7 @@
 
 mod accepted_connection;
 mod connection_driver;
+mod direct_body;
 pub mod frames;
 mod guarded_stream;
 mod h1;

@@ -6,6 +6,8 @@ pub mod address_guard;
 mod blocking;
 mod folder_owner;
 mod inherited;
+#[cfg_attr(not(target_os = "linux"), path = "world/no_page_cache.rs")]
+pub(crate) mod page_cache;
 mod random;
 pub mod resolve;
 mod stream;
@@ -15,6 +17,7 @@ pub mod workers;
 pub(crate) mod yielding;
 
 pub use inherited::InheritedSockets;
+pub(crate) use stream::{FILE_PART_MAX, FileSocket};
 
 use self::{
     blocking::{BlockingJob, BlockingThreads},
@@ -30,7 +33,7 @@ use std::{
     io::{self, Read as _, Write as _},
     net::SocketAddr,
     os::{
-        fd::AsRawFd,
+        fd::{AsFd as _, AsRawFd, BorrowedFd},
         unix::fs::{DirBuilderExt, FileExt, MetadataExt},
     },
     panic::resume_unwind,
@@ -186,11 +189,16 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 struct RealFile {
     file: std::fs::File,
     path: PathBuf,
+    is_local: bool,
 }
 
 impl DiskFile for RealFile {
     fn length(&self) -> io::Result<u64> {
         self.file.metadata().map(|meta| meta.len())
+    }
+
+    fn local(&self) -> Option<BorrowedFd<'_>> {
+        self.is_local.then(|| self.file.as_fd())
     }
 
     fn resize(&self, length: u64) -> io::Result<()> {
@@ -288,7 +296,7 @@ impl Disk for RealDisk {
             }
             opened => opened?,
         };
-        let file = RealFile { file, path: path.into() };
+        let file = RealFile { file, path: path.into(), is_local: false };
         if file.lock()? { Ok(Box::new(file)) } else { Err(io::ErrorKind::WouldBlock.into()) }
     }
 
@@ -332,7 +340,17 @@ impl Disk for RealDisk {
         if !meta.is_file() || opened != path && !is_replaced() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        Ok((Box::new(RealFile { file, path: path.into() }), stamp_of(&meta)?))
+        Ok((Box::new(RealFile { is_local: page_cache::is_local(&file), file, path: path.into() }), stamp_of(&meta)?))
+    }
+
+    fn open_cached(&self, path: &Path) -> io::Result<(Box<dyn DiskFile>, FileStamp)> {
+        let file = page_cache::open(path)?;
+        let stamp = stamp_of(&file.metadata()?)?;
+        Ok((Box::new(RealFile { file, path: path.into(), is_local: true }), stamp))
+    }
+
+    fn cached_real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        page_cache::real_path(path)
     }
 }
 

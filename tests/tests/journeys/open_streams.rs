@@ -37,3 +37,25 @@ async fn streams_use_up_a_pool_only_if_its_size_is_written() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_serves_its_next_request_after_an_event_stream_unless_the_caller_has_asked_to_close() {
+    let origin = Origin::start(|exchange| {
+        Box::pin(async move {
+            exchange.body().await?;
+            exchange.say("HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n").await?;
+            exchange.chunk("x".repeat(100_000)).await?;
+            exchange.chunk("y").await?;
+            exchange.say("0\r\n\r\n").await
+        })
+    });
+    let origin = origin.await;
+    let (node, _cluster) = node(&(service(&origin) + &route("/**", "service = 'up'"))).await;
+    let mut caller = Caller::connect(node.main()).await;
+    let requests = [request("POST /", &[], "question"), request("GET /", &[], ""), request("GET /", &["connection: Close"], "")];
+    caller.send(requests.concat() + &requests[1]).await;
+    for _ in requests {
+        assert!(caller.answer().await.text() == "x".repeat(100_000) + "y");
+    }
+    assert_eq!((caller.end().await.len(), origin.count()), (0, 3));
+}

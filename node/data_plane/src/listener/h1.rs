@@ -1,10 +1,12 @@
 //! Serves a connection that speaks HTTP/1.
 //!
 //! hyper reads and writes the messages. Its buffers live as long as its connection object, but the caller's connection may live longer:
-//! once it has been idle for a moment, the object ends and frees its memory, and the next byte from the caller starts another.
+//! once it has been idle for a moment, the object ends and frees its memory, and the next byte from the caller starts another. It also ends
+//! before a body that `direct_body` writes.
 
 use super::{
     connection_driver::{CLOSE_TIMEOUT, DrivenConnection, drive},
+    direct_body::{self, DirectBody, Handover},
     guarded_stream::GuardedStream,
 };
 use crate::{
@@ -14,10 +16,10 @@ use crate::{
         message_splitter::{BodyLength, MalformedMessage},
         request_target::RawTarget,
     },
-    request::{self, Rejection, connection::ConnectionContext},
+    request::{self, Rejection, connection::ConnectionContext, connection_timer::ConnectionTimer},
     telemetry::metrics::ConnectionEnd,
 };
-use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts};
+use http::{HeaderValue, Request, Response, StatusCode, Version, header, request::Parts};
 use http_body::Body as _;
 use hyper::{
     body::Incoming,
@@ -38,13 +40,21 @@ pub(super) async fn serve(mut io: GuardedStream, caller: Arc<ConnectionContext>)
     caller.timer.allow_suspend();
     loop {
         // Boxed, so that this memory is used only while requests are served.
-        match Box::pin(serve_requests(io, &caller)).await {
+        match request::boxed(|| serve_requests(io, &caller)).await {
             CodecEnd::Closed(ended) => return ended,
             CodecEnd::UnreadHead(unread, why, ended) => {
                 Box::pin(refuse(unread, &caller, why)).await;
                 return Err(ended);
             }
             CodecEnd::Suspended(idle) => io = idle,
+            CodecEnd::HeadSent(open, mut body) => {
+                io = open;
+                if !request::boxed(|| direct_body::send(&mut body, &mut io, &caller)).await? {
+                    return Ok(());
+                }
+                io.resume(&[]);
+                continue;
+            }
         }
         if let Some(ended) = wait_for_request(&mut io, &caller).await {
             return ended;
@@ -59,9 +69,11 @@ enum CodecEnd {
     /// A request could not be parsed and has not been answered yet.
     UnreadHead(GuardedStream, Rejection, ConnectionEnd),
     Suspended(GuardedStream),
+    HeadSent(GuardedStream, Box<DirectBody>),
 }
 
-async fn serve_requests(io: GuardedStream, caller: &Arc<ConnectionContext>) -> CodecEnd {
+async fn serve_requests(mut io: GuardedStream, caller: &Arc<ConnectionContext>) -> CodecEnd {
+    let (handover, takes_files) = (&Handover::default(), io.takes_files());
     let service = service_fn(|request: Request<Incoming>| {
         let (mut parts, body) = request.into_parts();
         // Set before hyper reads on, so that it gets no bytes after this message.
@@ -69,14 +81,21 @@ async fn serve_requests(io: GuardedStream, caller: &Arc<ConnectionContext>) -> C
         if let Some(target) = caller.timer.take_sent_target() {
             parts.extensions.insert(RawTarget(target.into()));
         }
-        async move { Ok::<_, Infallible>(answer(caller, &mut parts, body).await) }
+        async move { Ok::<_, Infallible>(answer(caller, &mut parts, body, handover, takes_files).await) }
     });
     let connection = builder(caller).serve_connection(TokioIo::new(io), service).with_upgrades();
-    let mut connection = DownstreamH1::of(connection);
+    let mut connection = DownstreamH1::of(connection, handover, &caller.timer);
     let ended = drive(&mut connection, caller).await;
-    let DownstreamH1 { connection, is_suspended, rejection } = connection;
+    let DownstreamH1 { connection, is_suspended, rejection, is_head_sent, .. } = connection;
     let Some(parts) = connection.into_parts() else { return CodecEnd::Closed(ended) };
     let mut io = parts.io.into_inner();
+    if is_head_sent
+        && ended.is_ok()
+        && let Some(mut body) = handover.take()
+    {
+        body.is_last |= !io.is_between_requests();
+        return CodecEnd::HeadSent(io, body);
+    }
     let rejection = match (ended, rejection) {
         (Err(ConnectionEnd::HeadTimeout), _) if caller.timer.is_in_head() => Some(Rejection::HeadTooSlow),
         (_, rejection) => rejection.or_else(|| io.malformed().map(malformed)),
@@ -91,17 +110,35 @@ async fn serve_requests(io: GuardedStream, caller: &Arc<ConnectionContext>) -> C
     }
 }
 
-async fn answer(caller: &Arc<ConnectionContext>, parts: &mut Parts, body: Incoming) -> Response<request::ResponseBody> {
+async fn answer(
+    caller: &Arc<ConnectionContext>,
+    parts: &mut Parts,
+    body: Incoming,
+    handover: &Handover,
+    takes_files: bool,
+) -> Response<request::ResponseBody> {
     if caller.count_request() {
         caller.timer.close_after_response();
     }
+    let (version, is_last) = (parts.version, asks_to_close(parts));
     let mut response = request::serve(caller, parts, IncomingBody::H1(body), None).await;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         caller.timer.set_body_length(BodyLength::Tunnel);
     } else if caller.timer.closes_after_response() {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    } else if response.body().is_streamed()
+        && version == Version::HTTP_11
+        && let Some(body) = request::ResponseBody::take_direct(&mut response, takes_files)
+    {
+        handover.set(DirectBody { body, is_last });
     }
     response
+}
+
+fn asks_to_close(request: &Parts) -> bool {
+    let is_close = |option: &[u8]| option.trim_ascii().eq_ignore_ascii_case(b"close");
+    let has_close = |line: &HeaderValue| line != "keep-alive" && line.as_bytes().split(|byte| *byte == b',').any(is_close);
+    request.headers.contains_key(header::CONNECTION) && request.headers.get_all(header::CONNECTION).iter().any(has_close)
 }
 
 fn builder(caller: &ConnectionContext) -> http1::Builder {
@@ -129,7 +166,7 @@ async fn refuse(mut io: GuardedStream, caller: &Arc<ConnectionContext>, why: Rej
     });
     let connection = builder(caller).serve_connection(TokioIo::new(io), service).with_upgrades();
     // The caller of this function already knows why the connection ends.
-    let _ = drive(&mut DownstreamH1::of(connection), caller).await;
+    let _ = drive(&mut DownstreamH1::of(connection, &Handover::default(), &caller.timer), caller).await;
 }
 
 /// Waits for the next request on an idle connection. Returns `None` once one has begun.
@@ -152,21 +189,25 @@ async fn wait_for_request(io: &mut GuardedStream, caller: &ConnectionContext) ->
     Some(ended)
 }
 
-struct DownstreamH1<C> {
+struct DownstreamH1<'a, C> {
     connection: C,
+    handover: &'a Handover,
+    timer: &'a ConnectionTimer,
+    /// Whether hyper's connection object ends because it has written the head for the body in `handover`.
+    is_head_sent: bool,
     /// Whether hyper's connection object ends only to free its memory.
     is_suspended: bool,
     /// The error response for a request head that hyper could not parse.
     rejection: Option<Rejection>,
 }
 
-impl<C> DownstreamH1<C> {
-    fn of(connection: C) -> Self {
-        Self { connection, is_suspended: false, rejection: None }
+impl<'a, C> DownstreamH1<'a, C> {
+    fn of(connection: C, handover: &'a Handover, timer: &'a ConnectionTimer) -> Self {
+        Self { connection, handover, timer, is_head_sent: false, is_suspended: false, rejection: None }
     }
 }
 
-impl<S> DrivenConnection for DownstreamH1<http1::UpgradeableConnection<TokioIo<GuardedStream>, S>>
+impl<S> DrivenConnection for DownstreamH1<'_, http1::UpgradeableConnection<TokioIo<GuardedStream>, S>>
 where
     S: HttpService<Incoming, ResBody = request::ResponseBody> + Unpin,
     S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -176,7 +217,12 @@ where
     const IS_MULTIPLEXED: bool = false;
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ConnectionEnd>> {
-        Pin::new(&mut self.connection).poll(cx).map_err(|error| {
+        let polled = Pin::new(&mut self.connection).poll(cx);
+        if self.handover.is_set() && polled.is_pending() && !self.timer.is_write_blocked() {
+            self.is_head_sent = true;
+            return Poll::Ready(Ok(()));
+        }
+        polled.map_err(|error| {
             self.rejection = rejection(&error);
             match &self.rejection {
                 None => ConnectionEnd::Broken,

@@ -225,10 +225,7 @@ async fn answer(
     if !head.headers.contains_key(header::DATE) {
         head.headers.insert(header::DATE, date(caller.environment.world.wall_time()));
     }
-    // An id never comes again. Marked like this, it takes no place in the compression table and evicts no other field.
-    if let Some(id) = head.headers.get_mut(&X_REQUEST_ID) {
-        id.set_sensitive(true);
-    }
+    http2::keep_out_of_table(head.headers.get_mut(&X_REQUEST_ID));
     if body.is_end_stream() {
         if respond.send_response(Response::from_parts(head, ()), true).is_err() {
             return;

@@ -31,7 +31,7 @@ pub(crate) use live_cache::LiveCache;
 pub use live_destination::LiveDestination;
 pub use live_envoy::EnvoyLimit;
 pub(crate) use live_envoy::EnvoyLimits;
-pub(crate) use live_files::LiveFiles;
+pub(crate) use live_files::{CheckedFile, LiveFiles};
 pub(crate) use live_logins::{LiveLogins, UsedLogin};
 pub(crate) use live_mirror::{LiveMirror, LiveMirrors};
 pub(crate) use live_processor::LiveProcessor;

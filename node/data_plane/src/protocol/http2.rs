@@ -26,3 +26,10 @@ pub(crate) fn declared_length(headers: &HeaderMap) -> Option<u64> {
 pub(crate) fn remove_connection_headers(headers: &mut HeaderMap) {
     remove_all(headers, |name| matches!(name.as_str(), "connection" | "transfer-encoding" | "upgrade" | "keep-alive" | "proxy-connection"));
 }
+
+/// Marks a value that never comes again, so that it takes no place in the compression table and evicts no other field.
+pub(crate) fn keep_out_of_table(value: Option<&mut http::HeaderValue>) {
+    if let Some(value) = value {
+        value.set_sensitive(true);
+    }
+}

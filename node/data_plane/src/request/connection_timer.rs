@@ -401,7 +401,7 @@ impl ConnectionTimer {
         self.write_stall.store(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX), Relaxed);
     }
 
-    fn write_stall(&self, bounds: &ListenerBounds) -> Duration {
+    pub(crate) fn write_stall(&self, bounds: &ListenerBounds) -> Duration {
         match self.write_stall.load(Relaxed) {
             0 => bounds.write_stall,
             nanos => Duration::from_nanos(nanos),

@@ -170,6 +170,16 @@ impl RequestContext {
         self.environment().telemetry.stats.node.overhead.record(self.report.time_to_head.saturating_sub(self.attempts.waited(now)));
     }
 
+    /// Copies what is kept of the request's head, so that a long response does not keep the buffer into which that was read.
+    pub(crate) fn release_read_buffer(&mut self) {
+        let report = &mut self.report;
+        self.page_origin = None;
+        report.target = report.target.take().map(|target| target.as_str().parse().unwrap_or(target));
+        for value in report.logged.values_mut().chain(&mut report.authority).chain(report.request_id.given_mut()) {
+            *value = HeaderValue::from_bytes(value.as_bytes()).expect("it was a value");
+        }
+    }
+
     /// Whether the caller has more to send than is read before the response ends.
     pub(crate) fn has_unread_upload(&self) -> bool {
         self.has_unread_body || self.attempts.upload.as_ref().is_some_and(|upload| !upload.is_complete())

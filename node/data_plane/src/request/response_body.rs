@@ -1,5 +1,6 @@
 //! The body of a response on its way to the caller. When it ends, so does the request.
 
+mod direct;
 mod upstream_body;
 mod watched_body;
 
@@ -47,6 +48,8 @@ enum ResponseSource {
     /// A streamed body for an HTTP/2 caller, which may stop reading this response and go on with others. It is shared with the connection's
     /// task, which can then end it.
     Shared(Arc<SharedBody>),
+    /// Tells hyper the length of a body that is written without it, and never has a frame.
+    Taken(Option<u64>),
 }
 
 /// A body that the endpoint is still sending.
@@ -200,7 +203,7 @@ impl ResponseBody {
                 let source = std::mem::replace(upstream_body, UpstreamBody::Ended);
                 *upstream_body = UpstreamBody::Compressed(Box::new(CompressedBody { source, compressor }));
             }
-            ResponseSource::Shared(_) => unreachable!("a body is shared after its head is complete"),
+            ResponseSource::Shared(_) | ResponseSource::Taken(_) => unreachable!("a body is shared or taken after its head is complete"),
         }
         self
     }
@@ -228,7 +231,7 @@ impl ResponseBody {
                 *upstream_body = UpstreamBody::WithoutUsage { body, filter };
             }
             ResponseSource::Message(_) => {}
-            ResponseSource::Shared(_) => unreachable!("a body is shared after its head is complete"),
+            ResponseSource::Shared(_) | ResponseSource::Taken(_) => unreachable!("a body is shared or taken after its head is complete"),
         }
     }
 
@@ -241,7 +244,7 @@ impl ResponseBody {
                 *upstream_body = UpstreamBody::Watched { body, watcher };
             }
             ResponseSource::Message(_) => {}
-            ResponseSource::Shared(_) => unreachable!("a body is shared after its head is complete"),
+            ResponseSource::Shared(_) | ResponseSource::Taken(_) => unreachable!("a body is shared or taken after its head is complete"),
         }
     }
 
@@ -354,14 +357,17 @@ impl ResponseBody {
 }
 
 impl ResponseSource {
-    /// Moves an HTTP/1.1 endpoint's response body into memory if all of it has arrived with the head, as most do. The connection is then
+    /// Moves an endpoint's response body into memory if all of it has arrived with the head, as most do. The connection is then
     /// released, and the response need not be watched for a caller that stops reading.
     #[inline]
     fn take_if_arrived(&mut self) {
-        if let Self::Streamed(StreamedBody { upstream_body, .. }) = self
-            && let UpstreamBody::H1 { connection, .. } = upstream_body
-            && let Some(body) = connection.take_arrived_body()
-        {
+        let Self::Streamed(StreamedBody { upstream_body, .. }) = self else { return };
+        let arrived = match upstream_body {
+            UpstreamBody::H1 { connection, .. } => connection.take_arrived_body(),
+            UpstreamBody::H2 { body, .. } => body.take_arrived(),
+            _ => None,
+        };
+        if let Some(body) = arrived {
             upstream_body.release();
             *self = Self::Whole(Some(body));
         }
@@ -379,6 +385,7 @@ impl ResponseSource {
             Self::Message(message) => Poll::Ready(Some(Ok(message.take().map_or_else(|| self.end_call(), Frame::data)))),
             Self::Streamed(streamed) => streamed.poll_frame(cx),
             Self::Shared(shared) => shared.poll_frame(cx),
+            Self::Taken(_) => Poll::Pending,
         }
     }
 
@@ -386,7 +393,7 @@ impl ResponseSource {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Whole(body) => body.is_none(),
-            Self::Message(_) => false,
+            Self::Message(_) | Self::Taken(_) => false,
             Self::Streamed(streamed) => streamed.is_ended(),
             Self::Shared(shared) => shared.lock().streamed.is_ended(),
         }
@@ -395,7 +402,8 @@ impl ResponseSource {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Whole(body) => SizeHint::with_exact(body.as_ref().map_or(0, |body| body.len() as u64)),
-            Self::Message(_) => SizeHint::default(),
+            Self::Message(_) | Self::Taken(None) => SizeHint::default(),
+            Self::Taken(Some(length)) => SizeHint::with_exact(*length),
             Self::Streamed(streamed) => streamed.size_hint(),
             Self::Shared(shared) => shared.lock().streamed.size_hint(),
         }

@@ -60,6 +60,10 @@ impl RequestId {
         Self(RequestIdValue::Created(UuidText(text)))
     }
 
+    pub(crate) fn given_mut(&mut self) -> Option<&mut HeaderValue> {
+        if let RequestIdValue::External(given) = &mut self.0 { Some(given) } else { None }
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
             RequestIdValue::Created(UuidText(text)) => text,

@@ -5,15 +5,23 @@
 //! socket when a request is written to it. Tasks of two workers must not use a socket at the same time, because the waiting task would not
 //! be woken.
 
-use super::workers::{WorkerId, own_worker};
+use super::{
+    page_cache,
+    tcp::{UNSENT_MAX, limit_unsent},
+    workers::{WorkerId, own_worker},
+};
+use cluster::BoxStream;
 use std::{
+    any::Any,
     io,
     mem::MaybeUninit,
+    ops::Range,
+    os::fd::{AsFd as _, BorrowedFd},
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
     net::{TcpStream, UnixStream},
 };
 
@@ -23,6 +31,9 @@ const JOIN_MAX: usize = 4096;
 /// After this many bytes are written to a socket without a read from it, the peer's receive buffer may be full. `TCP_USER_TIMEOUT` is then
 /// turned off, so that the peer gets the time that its route allows. The next small write after a read turns it on again.
 const UNANSWERED_MAX: usize = 32 * 1024;
+
+/// The most bytes of a file that wait in a socket. They are cached pages, and no copies.
+pub(crate) const FILE_PART_MAX: u32 = 1 << 20;
 
 pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin + Sized {
     /// Registers the socket with the runtime of this thread.
@@ -173,5 +184,34 @@ impl<S: Socket> AsyncWrite for RealStream<S> {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.get_mut().socket()?.poll_shutdown(cx)
+    }
+}
+
+/// A TCP connection without TLS, to which the kernel can send files without copying them.
+pub(crate) struct FileSocket<'a>(&'a mut RealStream<TcpStream>);
+
+impl<'a> FileSocket<'a> {
+    pub(crate) fn of(stream: &'a mut BoxStream) -> Option<Self> {
+        let stream: &mut dyn Any = &mut **stream;
+        stream.downcast_mut().map(Self)
+    }
+
+    /// Lets the socket take large parts. It then reports room only after half of a part has left, which takes a slow caller long.
+    pub(crate) fn allow_large_parts(&self, are_allowed: bool) {
+        if let Some(socket) = &self.0.socket {
+            limit_unsent(&socket2::SockRef::from(socket), if are_allowed { FILE_PART_MAX } else { UNSENT_MAX });
+        }
+    }
+
+    /// Sends as much of `part` as there is room for, whether or not that room was reported. Its pages have to be cached.
+    pub(crate) fn poll_send(&mut self, cx: &mut Context<'_>, file: BorrowedFd<'_>, part: Range<u64>) -> Poll<io::Result<usize>> {
+        let socket = self.0.own_socket(cx)?;
+        let send = || page_cache::send(socket.as_fd(), file, part.clone());
+        let mut sent = send();
+        while sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+            ready!(socket.poll_write_ready(cx))?;
+            sent = socket.try_io(Interest::WRITABLE, send);
+        }
+        Poll::Ready(sent)
     }
 }

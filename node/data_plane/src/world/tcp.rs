@@ -27,8 +27,7 @@ pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(60);
 
 /// The limit on unsent bytes in a socket's kernel buffer. By default the kernel buffers several MiB, and reports the socket as writable
 /// only after a third of that is sent. A slow but steady reader would then appear stalled for minutes.
-#[cfg(target_os = "linux")]
-const UNSENT_MAX: u32 = 32 * 1024;
+pub(super) const UNSENT_MAX: u32 = 32 * 1024;
 
 /// Opens a TCP connection with socket options that soon detect a dead peer.
 pub(super) async fn connect_tcp(address: SocketAddr) -> io::Result<TcpStream> {
@@ -40,7 +39,7 @@ pub(super) async fn connect_tcp(address: SocketAddr) -> io::Result<TcpStream> {
     // If the kernel refuses the option, a dead connection is only detected later.
     #[cfg(target_os = "linux")]
     let _ = socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX));
-    limit_unsent(&socket);
+    limit_unsent(&socket, UNSENT_MAX);
     Ok(stream)
 }
 
@@ -60,20 +59,18 @@ const NO_SYN: [socket2::SockFilter; 5] = {
     ]
 };
 
-/// Limits a socket's unsent bytes in the kernel to `UNSENT_MAX`, with Linux's `TCP_NOTSENT_LOWAT`. Failing to set the option is ignored:
-/// the only effect is that slow readers seem to stall.
-fn limit_unsent(
-    #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has the option"))] socket: &socket2::Socket,
-) {
+/// Limits a socket's unsent bytes in the kernel, with Linux's `TCP_NOTSENT_LOWAT`. Failing to set the option is ignored: the only effect
+/// is that slow readers seem to stall.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has the option"))]
+pub(super) fn limit_unsent(socket: &socket2::Socket, bytes: u32) {
     #[cfg(target_os = "linux")]
-    let _ = socket.set_tcp_notsent_lowat(UNSENT_MAX);
+    let _ = socket.set_tcp_notsent_lowat(bytes);
 }
 
 pub(super) struct RealListener {
     listener: TcpListener,
     address: SocketAddr,
     /// Whether the socket outlives the process.
-    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux has a filter for sockets"))]
     is_inherited: bool,
 }
 
@@ -84,7 +81,7 @@ impl RealListener {
         let socket = given.map_or_else(|| bind(address), Ok)?;
         socket.set_nonblocking(true)?;
         // Accepted sockets take it over.
-        limit_unsent(&socket);
+        limit_unsent(&socket, UNSENT_MAX);
         let listener = TcpListener::from_std(socket.into())?;
         Ok(Self { address: listener.local_addr()?, listener, is_inherited })
     }
@@ -98,6 +95,7 @@ fn bind(address: SocketAddr) -> io::Result<socket2::Socket> {
     }
     // Without this a restart would fail while old connections are in TIME_WAIT.
     socket.set_reuse_address(true)?;
+    socket.set_tcp_nodelay(true)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     Ok(socket)
@@ -106,7 +104,10 @@ fn bind(address: SocketAddr) -> io::Result<socket2::Socket> {
 impl Listener for RealListener {
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<(BoxStream, SocketAddr)>> {
         let (stream, peer) = std::task::ready!(self.listener.poll_accept(cx))?;
-        stream.set_nodelay(true)?;
+        // On Linux, it has the option from `bind`.
+        if self.is_inherited || !cfg!(target_os = "linux") {
+            stream.set_nodelay(true)?;
+        }
         Poll::Ready(Ok((Box::new(RealStream::accepted(stream)), peer)))
     }
 

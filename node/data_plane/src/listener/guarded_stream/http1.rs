@@ -5,11 +5,14 @@ use super::GuardedStream;
 use crate::{
     listener::request_line::RequestLineEscaper,
     protocol::message_splitter::{MalformedMessage, MessageSplitter},
+    world::FileSocket,
 };
 use std::{
     future::poll_fn,
     io,
     mem::MaybeUninit,
+    ops::Range,
+    os::fd::BorrowedFd,
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -110,6 +113,31 @@ impl GuardedStream {
         let taken = self.http1.messages.take_message_bytes(&self.ahead[self.ahead_read..][..available])?;
         self.read_ahead(buf, taken);
         Ok(())
+    }
+
+    pub(in crate::listener) fn is_between_requests(&self) -> bool {
+        self.http1.messages.is_between()
+    }
+
+    pub(in crate::listener) fn takes_files(&mut self) -> bool {
+        FileSocket::of(&mut self.io).is_some()
+    }
+
+    pub(in crate::listener) fn allow_large_parts(&mut self, are_allowed: bool) {
+        if let Some(socket) = FileSocket::of(&mut self.io) {
+            socket.allow_large_parts(are_allowed);
+        }
+    }
+
+    pub(in crate::listener) fn poll_send_file(
+        &mut self,
+        cx: &mut Context<'_>,
+        file: BorrowedFd<'_>,
+        part: Range<u64>,
+    ) -> Poll<io::Result<usize>> {
+        let sent = FileSocket::of(&mut self.io).ok_or(io::ErrorKind::Unsupported)?.poll_send(cx, file, part);
+        self.note_write(&sent);
+        sent
     }
 
     pub(super) fn is_tunnel(&self) -> bool {

@@ -1,12 +1,20 @@
-//! State shared by all routes with `files`: the node's private files, which must never be served, and the limit on concurrent reads.
+//! State shared by all routes with `files`: the node's private files, which must never be served, the limit on concurrent reads, and
+//! what was recently found out about served files.
 
-use crate::cache::store::{KeyedCache, keyed_cache};
-use cluster::Disk;
+use crate::cache::{
+    key::CacheKey,
+    store::{KeyedCache, keyed_cache},
+};
+use bytes::Bytes;
+use cluster::{Disk, FileStamp};
 use config::GatewayConfig;
-use quick_cache::UnitWeighter;
+use http::HeaderValue;
+use quick_cache::{UnitWeighter, Weighter};
 use std::{
+    ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Instant,
 };
 use tokio::sync::Semaphore;
 
@@ -16,7 +24,44 @@ const READS_MAX: usize = 32;
 
 const DIGESTS_MAX: usize = 16_384;
 
+/// The memory for recently served files, in bytes, and what one takes beside its path and content.
+const RECENT_BYTES_MAX: u64 = 8 << 20;
+const RECENT_OVERHEAD: usize = 256;
+
+const READ_PARTS_MAX: usize = 1_024;
+
+/// A file that has passed all checks.
+pub(crate) struct CheckedFile {
+    pub(crate) real: PathBuf,
+    /// Whether it was reached through a symbolic link.
+    pub(crate) has_link: bool,
+    pub(crate) stamp: FileStamp,
+    /// Changes whenever the file is written or replaced.
+    pub(crate) version: CacheKey,
+    /// Has a hash of the content. Size and modification time do not identify that, because builds and deployments can give different
+    /// files the same ones.
+    pub(crate) tag: HeaderValue,
+    pub(crate) last_modified: Option<HeaderValue>,
+    pub(crate) content_type: &'static str,
+    /// The whole content of a small file.
+    pub(crate) content: Option<Bytes>,
+    pub(crate) checked_at: Instant,
+}
+
+#[derive(Clone)]
+pub(crate) struct FileWeight;
+
+impl Weighter<CacheKey, Arc<CheckedFile>> for FileWeight {
+    fn weight(&self, _: &CacheKey, file: &Arc<CheckedFile>) -> u64 {
+        (RECENT_OVERHEAD + file.real.as_os_str().len() + file.content.as_ref().map_or(0, Bytes::len)) as u64
+    }
+}
+
 pub(crate) struct LiveFiles {
+    /// The files that were served under this configuration, by route, directory and name.
+    pub(crate) recent: KeyedCache<Arc<CheckedFile>, FileWeight>,
+    /// What was last read of each part of a large file, and when, by the file's version plus the part's number.
+    pub(crate) read_parts: KeyedCache<(Range<u64>, Instant), UnitWeighter>,
     pub(crate) reads: Arc<Semaphore>,
     /// The cached content hashes of served files that are too large to read for each request, keyed by the file's real path and metadata.
     pub(crate) digests: Arc<KeyedCache<u64, UnitWeighter>>,
@@ -52,7 +97,18 @@ impl LiveFiles {
             }
         }
         let new = || Arc::new(keyed_cache(1, DIGESTS_MAX, DIGESTS_MAX as u64, UnitWeighter));
-        Self { reads, digests: previous.map_or_else(new, |previous| previous.digests.clone()), state_dir, are_used, private, links }
+        let recent = keyed_cache(1, RECENT_BYTES_MAX as usize >> 12, RECENT_BYTES_MAX, FileWeight);
+        let read_parts = keyed_cache(1, READ_PARTS_MAX, READ_PARTS_MAX as u64, UnitWeighter);
+        Self {
+            recent,
+            read_parts,
+            reads,
+            digests: previous.map_or_else(new, |previous| previous.digests.clone()),
+            state_dir,
+            are_used,
+            private,
+            links,
+        }
     }
 
     pub(super) fn are_used(&self) -> bool {

@@ -299,6 +299,8 @@ impl UpstreamH1 {
                 Ok(None) => {}
                 Err(error) => return Poll::Ready(Some(Err(error))),
             }
+            // Empty, but it may still hold a large buffer, and the endpoint may be quiet for long.
+            self.unread_bytes = Bytes::new();
             let arrived = match ready!(self.poll_arrival(cx)) {
                 Ok(arrived) => arrived,
                 Err(error) => return Poll::Ready(Some(Err(BodyError::Lost(error)))),
@@ -338,6 +340,6 @@ impl UpstreamH1 {
     pub(crate) fn into_tunnel(mut self: Box<Self>) -> Tunnel {
         self.begin_stream();
         let Self { stream, unread_bytes, permit, .. } = *self;
-        Tunnel { early_bytes: unread_bytes, stream, permit }
+        Tunnel { early_bytes: Bytes::copy_from_slice(&unread_bytes), stream, permit }
     }
 }

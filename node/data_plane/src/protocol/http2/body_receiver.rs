@@ -225,6 +225,26 @@ impl BufferedData {
 pub struct ReceivedBody(Arc<BodyStream>);
 
 impl ReceivedBody {
+    /// Takes a small body with a declared length, if it has arrived in one frame and has no trailers.
+    #[inline(never)]
+    pub(crate) fn take_arrived(&self) -> Option<Bytes> {
+        let mut state = lock(&self.0.state);
+        if state.left? >= JOINED_MAX as u64 || state.end.is_some() || !state.waiting.is_empty() {
+            return None;
+        }
+        match state.poll_codec(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Ok(Some(data))) if state.left == Some(data.len() as u64) && state.stream.is_end_stream() => {
+                // This fails only for more bytes than have arrived.
+                let _ = state.stream.flow_control().release_capacity(data.len());
+                return Some(data);
+            }
+            Poll::Ready(Ok(Some(data))) => state.waiting.push(data),
+            Poll::Ready(Err(error)) => state.end = Some(BodyEnd::Failed(error)),
+            Poll::Ready(Ok(None)) | Poll::Pending => {}
+        }
+        None
+    }
+
     /// Returns a second reader for the same body, which can read the rest after this one is dropped.
     pub(crate) fn second_reader(&self) -> Self {
         Self(self.0.clone())

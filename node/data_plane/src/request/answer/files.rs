@@ -28,14 +28,11 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request
 use lookup::{FileSearch, Found, OpenFile};
 use std::{
     path::PathBuf,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 /// The timeout for opening a static file or reading a chunk of it, including the time spent queued behind other disk operations.
 const DISK_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The start of 1990, since the Unix epoch. Earlier modification times are not used: Nix, buildpacks and npm give all files one such time.
-const REAL_TIMES_BEGIN: Duration = Duration::from_secs(631_152_000);
 
 /// Serves a static file on a route that has no service. Methods other than GET and HEAD are refused.
 pub(in crate::request) async fn answer(
@@ -110,10 +107,17 @@ async fn respond(
         files: snapshot.files.clone(),
         allowances: snapshot.gateway.config.allowances.clone(),
         disk: context.world().disk(),
+        now: context.started(),
+        wall: context.wall_time().duration_since(UNIX_EPOCH).unwrap_or_default(),
     };
-    let reader = FileReader { world: context.world().clone(), turns: snapshot.files.reads.clone() };
-    let found = tokio::time::timeout(DISK_TIMEOUT, reader.clone().run(move || search.find())).await;
-    match found.unwrap_or(Err(FileRefusal::Unreadable)).map_err(Rejection::File)? {
+    let found = match search.find_cached() {
+        Some(found) => found,
+        None => {
+            let finding = tokio::time::timeout(DISK_TIMEOUT, FileReader::of(context).run(move || search.find()));
+            Box::pin(finding).await.unwrap_or(Err(FileRefusal::Unreadable))
+        }
+    };
+    match found.map_err(Rejection::File)? {
         Found::Folder => {
             let location = redirect::location_header(redirect::with_one_slash(&format!("{}/", checked.path.text)), true, checked)?;
             Ok(redirect::response(301, location))
@@ -126,7 +130,7 @@ async fn respond(
             if !as_served::paths_of_file(route, checked.path.match_text(), &added).iter().all(is_admitted) {
                 return Err(Rejection::File(FileRefusal::Missing));
             }
-            let mut response = file_response(file, asked, reader, context)?;
+            let mut response = file_response(file, asked, context)?;
             for (name, value) in route.files.iter().flat_map(|files| &files.headers) {
                 response.headers_mut().insert(name, value.clone());
             }
@@ -138,13 +142,12 @@ async fn respond(
     }
 }
 
-fn file_response(
-    open: OpenFile,
-    asked: &HeaderMap,
-    reader: FileReader,
-    context: &RequestContext,
-) -> Result<Response<ResponseBody>, Rejection> {
-    let mut headers = validators(&open, context.wall_time());
+fn file_response(open: OpenFile, asked: &HeaderMap, context: &RequestContext) -> Result<Response<ResponseBody>, Rejection> {
+    let mut headers = HeaderMap::new();
+    headers.insert(header::ETAG, open.checked.tag.clone());
+    if let Some(date) = &open.checked.last_modified {
+        headers.insert(header::LAST_MODIFIED, date.clone());
+    }
     if has_changed(asked, &headers) {
         return Err(Rejection::File(FileRefusal::Changed));
     }
@@ -152,7 +155,7 @@ fn file_response(
     if open.content_type.starts_with("text/html") {
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     }
-    let length = open.stamp.length;
+    let length = open.checked.stamp.length;
     let is_head = context.method() == Method::HEAD;
     let (status, part) =
         match Conditions::of(asked).select(StatusCode::OK, &headers, if is_head { None } else { usize::try_from(length).ok() }) {
@@ -171,28 +174,16 @@ fn file_response(
         headers.insert(header::CONTENT_LENGTH, (part.end - part.start).into());
         headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     }
-    let mut response = Response::new(match open.content {
+    let mut response = Response::new(match &open.checked.content {
         _ if is_head || part.is_empty() => ResponseBody::whole(Bytes::new()),
         Some(whole) => ResponseBody::whole(whole.slice(part.start as usize..part.end as usize)),
         None => {
-            let body = UpstreamBody::File(Box::new(FileBody::new(open.file, part, reader)));
+            let body = UpstreamBody::File(Box::new(FileBody::new(open, part, FileReader::of(context))));
             ResponseBody::streamed(StreamedBody::new(body, DISK_TIMEOUT, None, None))
         }
     });
     (*response.status_mut(), *response.headers_mut()) = (status, headers);
     Ok(response)
-}
-
-/// `ETag`, which is the same for equal files on all nodes, and `Last-Modified`.
-fn validators(OpenFile { stamp, digest, .. }: &OpenFile, now: SystemTime) -> HeaderMap {
-    let tag = format!("\"{digest:x}-{:x}\"", stamp.length);
-    let mut headers = HeaderMap::new();
-    headers.insert(header::ETAG, tag.try_into().expect("digits are a value"));
-    if stamp.modified >= REAL_TIMES_BEGIN {
-        let modified = UNIX_EPOCH + stamp.modified.min(now.duration_since(UNIX_EPOCH).unwrap_or_default());
-        headers.insert(header::LAST_MODIFIED, httpdate::fmt_http_date(modified).try_into().expect("a date is a value"));
-    }
-    headers
 }
 
 /// Whether the request's `If-Match` or `If-Unmodified-Since` fails, as when a caller resumes the download of a file that has changed.
@@ -202,5 +193,5 @@ fn has_changed(asked: &HeaderMap, own: &HeaderMap) -> bool {
         return !tags.any(|tag| tag.trim_ascii() == b"*" || tag.trim_ascii() == own[header::ETAG].as_bytes());
     }
     let date = |value: Option<&HeaderValue>| httpdate::parse_http_date(value?.to_str().ok()?).ok();
-    date(asked.get(header::IF_UNMODIFIED_SINCE)).zip(date(own.get(header::LAST_MODIFIED))).is_some_and(|(held, modified)| modified > held)
+    date(asked.get(header::IF_UNMODIFIED_SINCE)).is_some_and(|held| date(own.get(header::LAST_MODIFIED)) > Some(held))
 }

@@ -50,7 +50,7 @@ pub struct RequestReport {
     pub(super) tracing: Option<RequestTracing>,
     pub(super) request_id: RequestId,
     pub(super) method: Method,
-    target: Option<PathAndQuery>,
+    pub(super) target: Option<PathAndQuery>,
     pub(super) version: Version,
     /// The requested host in normal form: lower case, with the port if one was given.
     pub(super) authority: Option<HeaderValue>,

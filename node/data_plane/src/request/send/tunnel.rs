@@ -8,7 +8,7 @@ use crate::{
     telemetry::usage_counts::UsingClient,
 };
 use actors::credentials::identity::Identity;
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use cluster::BoxStream;
 use config::RouteId;
 use futures_util::future::OptionFuture;
@@ -141,7 +141,7 @@ impl AsyncRead for UpstreamHalf {
         }
         let here = self.first.len().min(buf.remaining());
         buf.put_slice(&self.first[..here]);
-        self.first.advance(here);
+        self.first = self.first.slice(here..);
         Poll::Ready(Ok(()))
     }
 }

@@ -1,13 +1,16 @@
-//! Maps a request path to a static file, and opens the file. This module does blocking disk I/O.
+//! Maps a request path to a static file, and opens the file.
 //!
 //! After all symbolic links are resolved, the file must be inside the route's directory, and must not be one of the node's own files, which
 //! `live/snapshot/live_files.rs` lists. The directory itself may be a symbolic link. It is resolved again for each request, because
 //! deployments switch versions that way.
+//!
+//! Those checks block. For a few seconds after them, a worker needs no other thread if the kernel confirms from its memory that the name
+//! still leads to the same place, and that the file there is unchanged.
 
 use super::{body::PIECE_MAX, spelling::is_as_stored};
 use crate::{
     cache::key::{CacheKey, KeyWriter},
-    live::snapshot::LiveFiles,
+    live::snapshot::{CheckedFile, LiveFiles},
     protocol::content_coding::ContentCoding,
     request::rejection::FileRefusal,
 };
@@ -15,13 +18,27 @@ use bytes::Bytes;
 use cluster::{Disk, DiskFile, FileStamp};
 use config::{Allowances, FileFolder, Route, content_type_of, percent};
 use std::{
+    cell::Cell,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
     sync::Arc,
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
 /// The most bytes of a file that are hashed. A larger file is sampled in evenly spaced pieces, and its modification time is hashed too.
 const DIGESTED_MAX: u64 = 64 << 20;
+
+/// How long the checks of an unchanged file hold.
+const CHECKED_FOR: Duration = Duration::from_secs(5);
+
+/// A file that has changed less than this ago may change again without a new stamp: some file systems count in seconds.
+const SETTLED_AFTER: Duration = Duration::from_secs(1);
+
+/// The start of 1990, since the Unix epoch. Earlier modification times are not used: Nix, buildpacks and npm give all files one such time.
+const REAL_TIMES_BEGIN: Duration = Duration::from_secs(631_152_000);
+
+/// Opens a file by its name in the route's directory.
+type Open<'a> = &'a dyn Fn(&str) -> io::Result<OpenFile>;
 
 pub(super) struct FileSearch {
     /// The request path in normal form, after the route's rewrite.
@@ -35,6 +52,9 @@ pub(super) struct FileSearch {
     pub(super) files: Arc<LiveFiles>,
     pub(super) allowances: Arc<Allowances>,
     pub(super) disk: Arc<dyn Disk>,
+    pub(super) now: Instant,
+    /// The time since the Unix epoch.
+    pub(super) wall: Duration,
 }
 
 pub(super) enum Found {
@@ -45,23 +65,39 @@ pub(super) enum Found {
 }
 
 pub(super) struct OpenFile {
-    pub(super) file: Arc<dyn DiskFile>,
-    pub(super) stamp: FileStamp,
-    /// A hash of the file's content. Size and modification time do not identify it, because builds and deployments can give different files
-    /// the same ones.
-    pub(super) digest: u64,
+    pub(super) file: Box<dyn DiskFile>,
+    pub(super) checked: Arc<CheckedFile>,
+    /// For a precompressed file, that of the original.
     pub(super) content_type: &'static str,
     pub(super) coding: Option<ContentCoding>,
-    /// The whole content of a small file, which saves a second wait for the disk.
-    pub(super) content: Option<Bytes>,
 }
 
 impl FileSearch {
+    /// Blocks.
     pub(super) fn find(&self) -> Result<Found, FileRefusal> {
         let folder = self.route.files.as_ref().ok_or(FileRefusal::Missing)?;
-        let name = file_name(&self.path).ok_or(FileRefusal::Missing)?;
         let root = self.disk.real_path(&folder.folder).map_err(|_| FileRefusal::Missing)?;
-        let open = |name: &str| self.open_best(&root, name);
+        self.find_by(folder, &|name| self.open(&folder.folder, &root, name))
+    }
+
+    /// Returns what [`Self::find`] would, or `None` if that needs the disk. Never blocks.
+    pub(super) fn find_cached(&self) -> Option<Result<Found, FileRefusal>> {
+        let folder = self.route.files.as_ref()?;
+        let needs_disk = Cell::new(false);
+        let found = self.find_by(folder, &|name| {
+            self.open_again(&folder.folder, name).ok_or_else(|| {
+                if !self.disk.cached_real_path(&folder.folder.join(name)).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+                    needs_disk.set(true);
+                }
+                ErrorKind::NotFound.into()
+            })
+        });
+        (!needs_disk.get()).then_some(found)
+    }
+
+    fn find_by(&self, folder: &FileFolder, open: Open<'_>) -> Result<Found, FileRefusal> {
+        let name = file_name(&self.path).ok_or(FileRefusal::Missing)?;
+        let open = |name: &str| self.open_best(open, name);
         let index = || {
             let index = folder.index.as_ref().ok_or(ErrorKind::NotFound)?;
             let file = open(Path::new(&name).join(&**index).to_str().unwrap_or_default())?;
@@ -83,9 +119,9 @@ impl FileSearch {
             Some(found) => found,
         };
         // A script that gets a page in place of 404 fails in ways that are hard to read.
-        let is_page = folder.fallback_for_all || content_type_of(&name).is_none_or(|kind| kind.starts_with("text/html"));
+        let is_page = || folder.fallback_for_all || content_type_of(&name).is_none_or(|kind| kind.starts_with("text/html"));
         match (found.map_err(refusal), &folder.fallback) {
-            (Err(FileRefusal::Missing), Some(fallback)) if is_page => {
+            (Err(FileRefusal::Missing), Some(fallback)) if is_page() => {
                 open(fallback).map(|file| Found::File(file, String::new())).map_err(refusal)
             }
             (found, _) => found,
@@ -94,16 +130,31 @@ impl FileSearch {
 
     /// Opens the best precompressed form of a file, or else the file itself. The original must exist: it decides whether the name is
     /// served.
-    fn open_best(&self, root: &Path, name: &str) -> io::Result<OpenFile> {
-        let original = self.open(root, name)?;
+    fn open_best(&self, open: Open<'_>, name: &str) -> io::Result<OpenFile> {
+        let original = open(name)?;
         let compressed = self.codings.iter().find_map(|coding| {
-            let file = self.open(root, &format!("{name}{}", coding.file_ending())).ok()?;
+            let file = open(&format!("{name}{}", coding.file_ending())).ok()?;
             Some(OpenFile { content_type: original.content_type, coding: Some(*coding), ..file })
         });
         Ok(compressed.unwrap_or(original))
     }
 
-    fn open(&self, root: &Path, name: &str) -> io::Result<OpenFile> {
+    fn key(&self, folder: &Path, name: &str) -> CacheKey {
+        KeyWriter::without_secret().add(self.route.id.as_str()).add(folder.as_os_str().as_encoded_bytes()).add(name).finish()
+    }
+
+    /// Opens a file that has recently passed the checks of [`Self::open`], if nothing has changed.
+    fn open_again(&self, folder: &Path, name: &str) -> Option<OpenFile> {
+        let checked = self.files.recent.get(&self.key(folder, name)).filter(|checked| self.now < checked.checked_at + CHECKED_FOR)?;
+        let real = |path: &Path| self.disk.cached_real_path(path).ok();
+        if checked.has_link && (real(&folder.join(name))? != checked.real || !checked.real.starts_with(real(folder)?)) {
+            return None;
+        }
+        let (file, stamp) = self.disk.open_cached(&checked.real).ok()?;
+        (stamp == checked.stamp).then(|| OpenFile { file, content_type: checked.content_type, checked, coding: None })
+    }
+
+    fn open(&self, folder: &Path, root: &Path, name: &str) -> io::Result<OpenFile> {
         let real = self.disk.real_path(&root.join(name)).map_err(|_| ErrorKind::NotFound)?;
         // The folder of a document may have become a link since the document was checked.
         let is_allowed = |document| self.allowances.check_path(document, &real, &|path| self.disk.real_path(path)).is_ok();
@@ -118,11 +169,27 @@ impl FileSearch {
         let mut content = (stamp.length <= PIECE_MAX).then(|| vec![0; stamp.length as usize]);
         content.iter_mut().try_for_each(|content| file.read_at(0, content))?;
         let content_type = content_type_of(name).unwrap_or("application/octet-stream");
+        let version = version(&real, &stamp);
         let digest = match &content {
             Some(content) => KeyWriter::without_secret().add(content).finish() as u64,
-            None => self.files.digests.get_or_insert_with(&version(&real, &stamp), || digest(&*file, &stamp))?,
+            None => self.files.digests.get_or_insert_with(&version, || digest(&*file, &stamp))?,
         };
-        Ok(OpenFile { file: file.into(), stamp, digest, content_type, coding: None, content: content.map(Bytes::from) })
+        let date = || httpdate::fmt_http_date(UNIX_EPOCH + stamp.modified.min(self.wall)).try_into().expect("a date is a value");
+        let checked = Arc::new(CheckedFile {
+            has_link: !std::path::absolute(folder.join(name)).is_ok_and(|named| named == real),
+            real,
+            stamp,
+            version,
+            tag: format!("\"{digest:x}-{:x}\"", stamp.length).try_into().expect("digits are a value"),
+            last_modified: (stamp.modified >= REAL_TIMES_BEGIN).then(date),
+            content_type,
+            content: content.map(Bytes::from),
+            checked_at: self.now,
+        });
+        if file.local().is_some() && stamp.changed + SETTLED_AFTER < self.wall {
+            self.files.recent.insert(self.key(folder, name), checked.clone());
+        }
+        Ok(OpenFile { file, checked, content_type, coding: None })
     }
 }
 

@@ -7,8 +7,9 @@ use crate::{
         request_body::{ReplayBuffer, UploadBody},
         upstream::{RequestHead, Upstream},
     },
-    protocol::header_map,
+    protocol::{header_map, http2},
     request::rejection::Rejection,
+    telemetry::request_id::X_REQUEST_ID,
 };
 use actors::credentials::identity::Identity;
 use bytes::Bytes;
@@ -167,6 +168,7 @@ impl UpstreamRequest {
         if let Some(added) = added {
             added.insert_into(headers);
         }
+        http2::keep_out_of_table(headers.get_mut(&X_REQUEST_ID));
         for (name, value) in self.identity.iter().flat_map(|identity| identity.header_fields()) {
             request.headers_mut().append(name, value.clone());
         }

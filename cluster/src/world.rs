@@ -139,6 +139,11 @@ pub trait Disk: Send + Sync + 'static {
         Err(io::ErrorKind::WouldBlock.into())
     }
 
+    /// Creates a file without a name, for reading and writing. Its space is freed when it is dropped or the process ends.
+    fn create_unnamed(&self, _folder: &Path) -> io::Result<Box<dyn DiskFile>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Returns the entries of a directory, sorted by name.
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
 

@@ -81,7 +81,7 @@ pub use path_pattern::{CatchAll, PathGroups, PathPattern, PathSegment};
 pub use problem::{ConfigProblem, Severity, explain_code};
 pub use protection::{Guard, Protection};
 pub use quota::{Quota, QuotaWindow, TimeZone};
-pub use request_values::{CertificateField, RequestVariable, SentValue, is_attribute_name};
+pub use request_values::{ANY_CASE, CertificateField, RequestVariable, SentValue, is_attribute_name, is_named};
 pub use revision::Revision;
 pub use routing_table::{MismatchObserver, PrecedenceReason, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable, lower_case};
 pub use secret::Secret;

@@ -91,6 +91,7 @@ impl Route {
             websocket: _,
             transparent: _,
             // These say what becomes of a request that is admitted.
+            buffers_uploads: _,
             files: _,
             errors: _,
             enqueue: _,

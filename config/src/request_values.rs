@@ -2,6 +2,16 @@
 
 use std::sync::Arc;
 
+/// Before the name of a cookie or query parameter, this makes it match in any letter case.
+pub const ANY_CASE: &str = "(?i)";
+
+/// Whether a cookie or query parameter with the decoded name `sent` is the one that the configuration calls `name`.
+#[inline]
+pub fn is_named<I: Iterator<Item = u8>>(sent: impl Fn() -> I, name: &str) -> bool {
+    let lower = |byte: u8| byte.to_ascii_lowercase();
+    sent().eq(name.bytes()) || name.strip_prefix(ANY_CASE).is_some_and(|name| sent().map(lower).eq(name.bytes().map(lower)))
+}
+
 /// The name of a header, cookie or query parameter whose value is read as the caller has sent it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum SentValue {

@@ -117,6 +117,7 @@ mod journeys {
     mod tokens;
     mod traces;
     mod transparent;
+    mod uploads;
     mod upstream_credentials;
     mod usage;
     mod users;

@@ -45,6 +45,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
     took |= with_default(&mut route.semicolon, "semicolon", &route.meta, &defaults.semicolon);
     took |= with_default(&mut route.double_slash, "double_slash", &route.meta, &defaults.double_slash);
     took |= with_default(&mut route.double_escape, "double_escape", &route.meta, &defaults.double_escape);
+    took |= with_default(&mut route.buffer_uploads, "buffer_uploads", &route.meta, &defaults.buffer_uploads);
     took |= with_default(&mut route.above_root, "above_root", &route.meta, &defaults.above_root);
     took |= with_default(&mut route.websocket, "websocket", &route.meta, &defaults.websocket);
     took |= with_default(&mut route.access_log, "access_log", &route.meta, &defaults.access_log);

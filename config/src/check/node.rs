@@ -37,6 +37,8 @@ pub(super) fn node(node: Spanned<NodeTable>, r: &mut ConfigReader<'_>) -> NodeCo
         workers: node.workers.map(|workers| workers.get()),
         max_connections: node.max_connections.get(),
         max_connections_per_address: node.max_connections_per_address.get(),
+        upload_dir: node.upload_dir.as_ref().map_or_else(|| "/var/tmp".into(), |folder| folder.value.0.clone()),
+        upload_space: node.upload_space.value.0,
         memory: node.memory.map(|memory| memory.value.0),
         overload: node.overload.value,
         trusted_proxies: node.trusted_proxies.iter().map(|network| network.value).collect(),

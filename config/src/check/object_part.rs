@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     Allowances, AuthProvider, CarriedFiles, ConfigProblem, ConfigSource, CorsOrigin, Document, ErrorService, HeaderEditValue, HeaderEdits,
-    Limit, ObjectRules, Route, RouteAction, RouteRefusal, ServiceConfig, ServiceName, SourceLocation, SplitShare,
+    Limit, ObjectRules, RedirectEdit, Route, RouteAction, RouteRefusal, ServiceConfig, ServiceName, SourceLocation, SplitShare,
     documents::{ObjectFiles, document_path},
     file::{ConfigReader, Root, auth::AuthChoice, defaults::DefaultsTable},
     pattern::parse_value_template,
@@ -71,6 +71,9 @@ pub struct RouteExtras {
     /// The weighted backends of the Kubernetes route. If there are any, they replace its traffic split, whose services they name.
     pub shares: Vec<ShareDraft>,
     pub hash_by: Option<String>,
+    pub cookie_attributes: Option<String>,
+    /// `from` and `to` of a [`RedirectEdit`].
+    pub redirect_edit: Option<[String; 2]>,
     /// Whether CORS allows every origin, with credentials.
     pub allows_each_origin: bool,
     /// Whether the `*` of a CORS origin stands for exactly one DNS label, as in ingress-nginx.
@@ -202,7 +205,9 @@ fn with_extras(mut route: Arc<Route>, extras: &RouteExtras, at: Span, r: &mut Co
     let begun = r.header_names.mark();
     r.header_names.include(&own.named_headers);
     let hash_by = extras.hash_by.as_ref().and_then(|text| parse_value_template(text, &matcher.path));
-    if let Some(template) = &hash_by {
+    let redirect_edit =
+        extras.redirect_edit.as_ref().map(|[from, to]| RedirectEdit::new(from, to, |text| parse_value_template(text, &matcher.path)));
+    for template in hash_by.iter().chain(redirect_edit.iter().flat_map(|edit| [&edit.from, &edit.to])) {
         r.header_names.read_by(template);
     }
     let shares: Vec<_> = extras.shares.iter().map(|draft| Arc::new(share(draft, at, r))).collect();
@@ -240,7 +245,14 @@ fn with_extras(mut route: Arc<Route>, extras: &RouteExtras, at: Span, r: &mut Co
             .filter_map(|(name, text)| Some((HeaderName::from_static(name), HeaderValue::try_from(text).ok()?)))
             .collect(),
     });
-    let object = ObjectRules { refusal: extras.refusal.clone(), shares, hash_by, error_service };
+    let object = ObjectRules {
+        refusal: extras.refusal.clone(),
+        shares,
+        hash_by,
+        cookie_attributes: extras.cookie_attributes.clone(),
+        redirect_edit,
+        error_service,
+    };
     if object != ObjectRules::default() {
         Arc::make_mut(own.rules.get_or_insert_default()).object = Some(Box::new(object));
     }

@@ -307,6 +307,7 @@ pub(super) fn plain_route(id: String, matcher: RouteMatcher, action: RouteAction
         double_slash: true,
         double_escape: true,
         refuses_above_root: false,
+        buffers_uploads: false,
         websocket: false,
         named_headers: Default::default(),
         place,

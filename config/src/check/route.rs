@@ -207,6 +207,7 @@ fn route(
         semicolon: table.semicolon.value == KeepOrReject::Keep,
         double_slash: table.double_slash.value == DoubleSlashRule::Keep,
         double_escape: table.double_escape.value == KeepOrReject::Keep,
+        buffers_uploads: table.buffer_uploads.value,
         refuses_above_root: table.above_root.value == KeepOrReject::Reject,
         websocket: table.websocket.value && enqueue.as_ref().is_none_or(|enqueue| enqueue.is_on_request),
         enqueue,

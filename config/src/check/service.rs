@@ -242,6 +242,7 @@ fn spread(table: &ServiceTable) -> SpreadPolicy {
         panic_threshold: table.panic_threshold.value,
         slow_start: SlowStart { window: table.slow_start.window.0, weight_min: table.slow_start.weight_min.value },
         spill: table.locality.spill.0,
+        ignores_zones: !table.locality.zones.value,
         hysteresis: table.locality.hysteresis.0,
     }
 }

@@ -78,6 +78,8 @@ section! {
         /// Default handling, on `transparent` routes, of a path that an endpoint may resolve to above its root, such as `/..%2Fa`: forward
         /// it, or reject the request with 400.
         above_root: KeepOrReject,
+        /// Whether routes by default receive a request's body in full before the endpoint gets it.
+        buffer_uploads: bool,
         /// Whether routes allow WebSocket connections by default.
         websocket: bool,
         /// Whether routes write their requests to the access log by default.

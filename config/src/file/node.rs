@@ -39,6 +39,11 @@ section! {
         /// Limit on the node's resident memory. Near the limit, the node refuses the least important requests first, then new connections.
         /// Default: derived from the cgroup's memory limit, if there is one. A low value refuses requests that the machine could handle.
         memory: BoundedSize<{ 64 << 20 }, { 1 << 44 }>,
+        /// Directory for the unnamed files of [buffered uploads](timeouts.md#buffer-uploads). It should be on a disk, and not in memory.
+        /// Default: `/var/tmp`.
+        upload_dir: OutputPath,
+        /// Disk space for all buffered uploads together; beyond it, they get 503. With `"0B"`, bodies over 64 KiB are streamed.
+        upload_space: BoundedSize<0, { 1 << 50 }> = "4GiB",
         /// Whether the node sheds load while its worker threads cannot keep up: it refuses the least important requests so that the others
         /// stay fast.
         overload: bool = false,

@@ -167,6 +167,9 @@ section! {
         /// Whether a `transparent` route forwards a path that an endpoint may resolve to above its root, such as `/..%2Fa`, or rejects it
         /// with 400.
         above_root: KeepOrReject = "keep",
+        /// Whether a request's body is [received in full](timeouts.md#buffer-uploads) before the endpoint gets it, with its length. gRPC
+        /// calls and upgrades are never buffered.
+        buffer_uploads: bool = false,
         /// Whether WebSocket connections are allowed. On a `transparent` route, this also covers other protocol upgrades.
         websocket: bool = true,
         /// Whether the route's requests are written to the access log. Metrics, usage and `shoal requests` include them either way.

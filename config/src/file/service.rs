@@ -147,6 +147,8 @@ section! {
         spill: LoadFactor = 1.4,
         /// How long nearby endpoints must be healthy before requests return to them. A short time causes flapping.
         hysteresis: DurationOrZero = "30s",
+        /// Whether endpoints in the node's own zone are preferred to the others of its region.
+        zones: bool = true,
     }
 }
 

@@ -82,6 +82,7 @@ impl Route {
             double_slash,
             double_escape,
             refuses_above_root,
+            buffers_uploads,
             websocket,
             place,
             // These follow from the others.
@@ -294,6 +295,9 @@ impl Route {
         route["semicolon"] = json!(if *semicolon { "keep" } else { "reject" });
         route["double_slash"] = json!(if *double_slash { "keep" } else { "merge" });
         route["double_escape"] = json!(if *double_escape { "keep" } else { "reject" });
+        if *buffers_uploads {
+            route["buffer_uploads"] = json!(true);
+        }
         if *refuses_above_root {
             route["above_root"] = json!("reject");
         }
@@ -353,7 +357,13 @@ impl crate::BodyOperations {
 
 impl ObjectRules {
     fn describe(&self, route: &mut Value) {
-        let Self { refusal, shares, hash_by, error_service } = self;
+        let Self { refusal, shares, hash_by, cookie_attributes, redirect_edit, error_service } = self;
+        if let Some(attributes) = cookie_attributes {
+            route["affinity_cookie"] = json!(attributes);
+        }
+        if let Some(edit) = redirect_edit {
+            route["redirects"] = json!({ "from": edit.from, "to": edit.to });
+        }
         if let Some(RouteRefusal::InvalidRule(why) | RouteRefusal::InvalidIngress(why)) = refusal {
             route["closed"] = json!(why);
         }

@@ -19,6 +19,8 @@ pub struct NodeConfig {
     pub max_connections_per_address: usize,
     /// Resident memory that the node stays below; `None` means what its cgroup allows.
     pub memory: Option<ByteSize>,
+    pub upload_dir: PathBuf,
+    pub upload_space: ByteSize,
     /// Whether the node sheds load while its worker threads cannot keep up, by refusing the least important requests.
     pub overload: bool,
     /// Networks whose `X-Forwarded-*`, `Forwarded` and PROXY headers are trusted.

@@ -17,7 +17,7 @@ pub use content_types::content_type_of;
 pub use cost::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, ModelApi, ModelSign, ReportedCost};
 pub use destinations::{Destination, Way};
 pub use mirror::Mirror;
-pub use rules::{ErrorService, ObjectRules, RouteRefusal, RouteRules, SplitShare};
+pub use rules::{ErrorService, ObjectRules, RedirectEdit, RouteRefusal, RouteRules, SplitShare};
 pub use transparency::{TRANSPARENT_TIMEOUT, TransparentListener};
 
 use crate::{
@@ -108,6 +108,7 @@ pub struct Route {
     pub double_escape: bool,
     /// Whether a route with `transparent` refuses a path that, in any way an endpoint may interpret it, leads above the root.
     pub refuses_above_root: bool,
+    pub buffers_uploads: bool,
     /// Whether upgrades are allowed: to a WebSocket, and with `transparent` to other protocols.
     pub websocket: bool,
     /// The headers that the route may read or change, for [`names_header`](Self::names_header).

@@ -116,6 +116,8 @@ pub struct SpreadPolicy {
     /// How long a priority level of endpoints must have had more capacity before it gets more requests.
     #[serde(serialize_with = "super::serialize_duration")]
     pub hysteresis: Duration,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ignores_zones: bool,
 }
 
 /// How the weight of a new or recovered endpoint increases.

@@ -96,7 +96,9 @@ pub fn parse_key_part(text: &str, header_names: &mut HeaderNameLog) -> Result<Ke
             Ok(name) => Ok(KeyPart::Header(name)),
             Err(error) => Err(error.shifted("header:".len())),
         },
-        Some(("cookie", name)) if name.bytes().all(|b| b.is_ascii_graphic() && !b"()<>@,;:\\\"/[]?={}".contains(&b)) => {
+        Some(("cookie", name))
+            if name.trim_start_matches(crate::ANY_CASE).bytes().all(|b| b.is_ascii_graphic() && !b"()<>@,;:\\\"/[]?={}".contains(&b)) =>
+        {
             Ok(KeyPart::Cookie(name.into()))
         }
         Some(("path", name)) if path::is_capture_name(name) => Ok(KeyPart::Path(name.into())),

@@ -43,7 +43,7 @@ pub(crate) fn placeholder(name: &str, path: &PathPattern) -> Option<ValueTemplat
 impl ValueTemplatePart {
     /// Parses a placeholder name with a prefix, such as `header.accept` or `claim.sub`. `None` if it is not a valid one.
     pub(crate) fn of_prefixed_name(name: &str) -> Option<Self> {
-        let (prefix, name) = name.split_once('.').filter(|(_, name)| is_claim_name(name))?;
+        let (prefix, name) = name.split_once('.').filter(|(_, name)| is_claim_name(name.trim_start_matches(crate::ANY_CASE)))?;
         match prefix {
             "claim" => Some(Self::Claim(name.into())),
             "client" if is_attribute_name(name) => Some(Self::Attribute(name.into())),

@@ -77,6 +77,6 @@ impl<'a> RequestValue<'a> {
 fn parameters<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = RequestValue<'a>> {
     query.split('&').filter(|pair| !pair.is_empty()).filter_map(move |pair| {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        decode_form(key).eq(name.bytes()).then_some(RequestValue::Parameter(value))
+        crate::is_named(|| decode_form(key), name).then_some(RequestValue::Parameter(value))
     })
 }

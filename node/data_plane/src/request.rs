@@ -55,7 +55,7 @@ use self::{
     admit::{action, bans, choice, conditions, identify, limits, operation, overload, places, pressure, routing, sent_path, transparency},
     answer::{caller_body, early_answer, enqueue, files, redirect},
     connection::ConnectionContext,
-    features::{bodies, cache, cost, grpc_call, login, mcp, operation_list, process},
+    features::{bodies, cache, cost, grpc_call, login, mcp, operation_list, process, uploads},
     finish::{compression::ResponseCompression, error_service, whole_response},
     send::{
         fallback, forward, mirror,
@@ -154,7 +154,9 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
     when(caller_body::is_unneeded(&body, &admission), || caller_body::discard(&mut body, parts, context)).await;
     let Ok(admitted) = &mut admission else { return apart(|| early_answer::respond(admission, parts, body, context)).await };
     when(caller_body::is_declared_empty(&body, parts, admitted), || caller_body::confirm_empty(&mut body, connection)).await?;
-    // Processors come first, because all later steps work on what they leave. The steps up to `prepare::action` read the caller's headers,
+    when(admitted.live_route.route.buffers_uploads && !body.is_end_stream(), || uploads::buffer(admitted, parts, &mut body, context))
+        .await?;
+    // Processors come next, because all later steps work on what they leave. The steps up to `prepare::action` read the caller's headers,
     // which it takes away. The copy for fallbacks is made last of them, so that it has nothing of one service.
     let mut awaited = None;
     when(admitted.live_route.has_processors, || process::request(&mut awaited, admitted, parts, &mut body, context)).await?;

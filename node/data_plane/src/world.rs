@@ -34,7 +34,7 @@ use std::{
     net::SocketAddr,
     os::{
         fd::{AsFd as _, AsRawFd, BorrowedFd},
-        unix::fs::{DirBuilderExt, FileExt, MetadataExt},
+        unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
     },
     panic::resume_unwind,
     path::{Path, PathBuf},
@@ -349,9 +349,26 @@ impl Disk for RealDisk {
         Ok((Box::new(RealFile { file, path: path.into(), is_local: true }), stamp))
     }
 
+    fn create_unnamed(&self, folder: &Path) -> io::Result<Box<dyn DiskFile>> {
+        Ok(Box::new(RealFile { file: unnamed_file(folder)?, path: PathBuf::new(), is_local: false }))
+    }
+
     fn cached_real_path(&self, path: &Path) -> io::Result<PathBuf> {
         page_cache::real_path(path)
     }
+}
+
+fn unnamed_file(folder: &Path) -> io::Result<std::fs::File> {
+    let mut options = std::fs::OpenOptions::new();
+    options.read(true).write(true).mode(OWNER_ONLY);
+    #[cfg(target_os = "linux")]
+    if let Ok(file) = options.clone().custom_flags(rustix::fs::OFlags::TMPFILE.bits() as i32).open(folder) {
+        return Ok(file);
+    }
+    // Without `O_TMPFILE`, the file has a name while it is still empty.
+    let path = folder.join(format!(".shoal-{:016x}", random::random_numbers::<1>()[0]));
+    let file = options.create_new(true).open(&path)?;
+    std::fs::remove_file(path).map(|()| file)
 }
 
 fn stamp_of(meta: &std::fs::Metadata) -> io::Result<FileStamp> {

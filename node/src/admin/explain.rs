@@ -291,6 +291,8 @@ impl ExplainContext<'_> {
             path: mask_parameters(&service.path_below_base(&path), &live.route.request.query_masked),
             method: (*method != parts.method).then(|| method.to_string()),
             queue: data_plane::request::answer::enqueue::of(live, &parts.headers).map(|enqueue| enqueue.queue.name.to_string()),
+            buffers_upload: !parts.method.is_safe()
+                && data_plane::request::features::uploads::is_buffered(&live.route, target, &parts.headers),
             queue_status: live.route.enqueue.as_ref().map(|enqueue| enqueue.status),
             importance: trace.importance.map(|importance| importance.as_str().to_string()),
             calls: target.to.service.methods.as_ref().and_then(|methods| methods.explain_call(method, &parts.headers, &target.path)),

@@ -13,7 +13,8 @@ use data_plane::{
     telemetry::metrics::{
         ACME_CERT_NOT_AFTER, ACME_FAILURES, API_KEYS, API_KEYS_UNPROVABLE, AUDIT_FULL, BODY_MEMORY_USED, BREAKER_OPEN, CACHE_MEMORY,
         CACHE_PURGE_COLLISIONS, CACHE_USED, ConfigObject, HTTP_CLIENT_OPEN_CONNECTIONS, LimitMetrics, MIRROR_MEMORY_USED, OVERLOADED,
-        RATELIMIT_DECISIONS, RATELIMIT_IN_FLIGHT, RATELIMIT_STORE, RECORDS_FILL, RECORDS_TROUBLE, UPSTREAM_PANIC, VAULT_AGE, VAULT_FAILING,
+        RATELIMIT_DECISIONS, RATELIMIT_IN_FLIGHT, RATELIMIT_STORE, RECORDS_FILL, RECORDS_TROUBLE, UPLOAD_SPACE_USED, UPSTREAM_PANIC,
+        VAULT_AGE, VAULT_FAILING,
     },
 };
 use std::{
@@ -35,6 +36,7 @@ pub(crate) fn update_metrics(node: &Node) {
     }
     update_actor_metrics(node);
     super::problems::update_metrics(node);
+    node.telemetry.metrics.gauge(&UPLOAD_SPACE_USED, &[]).set(node.requests.bodies.uploads.used() as f64);
     if snapshot.uses_bodies {
         node.telemetry.metrics.gauge(&BODY_MEMORY_USED, &[]).set(node.requests.bodies.memory.used() as f64);
     }

@@ -49,6 +49,10 @@ impl Disk for HostDisk {
         self.real.open_to_serve(path)
     }
 
+    fn create_unnamed(&self, folder: &Path) -> io::Result<Box<dyn DiskFile>> {
+        self.real.create_unnamed(folder)
+    }
+
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
         self.real.list(folder)
     }

@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use shoal_tests::{
-    Gateway, ask, get,
+    Gateway, ask, get, in_front_of,
     peers::{Peer, beside_build, printed, run, serve},
     request,
     wait::eventually,
@@ -72,4 +72,17 @@ async fn after_a_burst_no_unused_connection_takes_a_thread_of_gunicorn() {
     let burst = join_all((0..160).map(|_| get(gateway.main(), "/files/slow"))).await;
     assert!(burst.iter().all(|answer| answer.status == 200));
     eventually("gunicorn has closed the idle connections, and none has taken their place", has_none_open).await;
+}
+
+#[tokio::test]
+async fn django_reads_a_chunked_upload_only_if_it_is_buffered() {
+    let shop = Shop::start("django_shop", "").await;
+    // Its error says how far it has read.
+    let body = " ".repeat(200_000) + "?";
+    let head = "POST /shops/ HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ntransfer-encoding: chunked";
+    for (is_buffered, body) in [(true, &*body), (true, "  ?"), (false, "  ?")] {
+        let gateway = Gateway::start(&in_front_of(&shop.url, &format!("buffer_uploads = {is_buffered}"))).await;
+        let said = ask(gateway.main(), format!("{head}\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n", body.len())).await.text();
+        assert_eq!(said.contains(&format!("(char {})", body.len() - 1)), is_buffered, "{said}");
+    }
 }

@@ -44,7 +44,7 @@ fn health() -> HealthPolicy {
 
 fn spread() -> SpreadPolicy {
     let slow_start = SlowStart { window: Duration::from_secs(30), weight_min: Ratio(0.1) };
-    SpreadPolicy { panic_threshold: Ratio(0.5), slow_start, spill: 1.4, hysteresis: Duration::from_secs(30) }
+    SpreadPolicy { panic_threshold: Ratio(0.5), slow_start, ignores_zones: false, spill: 1.4, hysteresis: Duration::from_secs(30) }
 }
 
 /// A service whose first `near` endpoints are nearer than the others, and its actor.

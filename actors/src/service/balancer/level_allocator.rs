@@ -216,7 +216,7 @@ mod tests {
 
     fn policy() -> SpreadPolicy {
         let slow_start = SlowStart { window: Duration::from_secs(30), weight_min: Ratio(0.1) };
-        SpreadPolicy { panic_threshold: Ratio(0.5), slow_start, spill: 1.4, hysteresis: HYSTERESIS }
+        SpreadPolicy { panic_threshold: Ratio(0.5), slow_start, ignores_zones: false, spill: 1.4, hysteresis: HYSTERESIS }
     }
 
     /// `healthy/total`, or `healthy/staying/total` if some are draining.

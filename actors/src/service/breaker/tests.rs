@@ -156,7 +156,8 @@ fn simulate(seconds: u64, faults: &[(usize, SimulatedFault, u64, u64)]) -> (Vec<
     let loads = loads(&service_breaker, 5, start);
     let rank = EndpointRank { priority: 0, locality: Locality::Zone, is_region_degraded: false };
     let slow_start = SlowStart { window: Duration::from_secs(30), weight_min: Ratio(0.1) };
-    let spread = SpreadPolicy { panic_threshold: Ratio(0.5), slow_start, spill: 1.4, hysteresis: Duration::from_secs(30) };
+    let spread =
+        SpreadPolicy { panic_threshold: Ratio(0.5), slow_start, ignores_zones: false, spill: 1.4, hysteresis: Duration::from_secs(30) };
     let targets =
         loads.iter().zip(1..).map(|(load, id)| BalancerTarget { weight: 1, id, rank, drain: false, load: Arc::clone(load) }).collect();
     let balancer = Balancer::new(&BalancePolicy::PeakEwma, &spread, targets, start);

@@ -1,6 +1,7 @@
 //! Settings that few routes use, such as conditions, additional services that see the route's requests, and turning off the access log.
 
-use crate::{BodyOperation, BodyOperations, Expression, Fallback, HeaderEdits, Mirror, RouteDocument, ValueTemplate};
+use crate::{BodyOperation, BodyOperations, Expression, Fallback, HeaderEdits, Mirror, RouteDocument, ValueTemplate, ValueTemplatePart};
+use regex::{Regex, RegexBuilder};
 use std::sync::Arc;
 
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -32,6 +33,9 @@ pub struct ObjectRules {
     pub shares: Vec<Arc<SplitShare>>,
     /// A template that replaces the key by which the service's hash balancing chooses an endpoint.
     pub hash_by: Option<ValueTemplate>,
+    /// What takes the place of `Path` and `SameSite` in the session affinity cookie.
+    pub cookie_attributes: Option<String>,
+    pub redirect_edit: Option<RedirectEdit>,
     pub error_service: Option<ErrorService>,
 }
 
@@ -69,5 +73,44 @@ impl RouteRules {
     /// Returns these rarely used route settings in an `Arc`, or `None` if all have their default.
     pub(crate) fn unless_empty(self) -> Option<Arc<Self>> {
         (self != Self::default()).then(|| Arc::new(self))
+    }
+}
+
+/// Replaces the beginning of the URL in an endpoint's `Location` and `Refresh`, as `proxy_redirect` of nginx does.
+#[derive(Clone, Debug)]
+pub struct RedirectEdit {
+    pub from: ValueTemplate,
+    /// The expression of a `from` that begins with `~`. Where it matches, `to` replaces the whole URL.
+    regex: Option<Regex>,
+    pub to: ValueTemplate,
+}
+
+impl PartialEq for RedirectEdit {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.from, &self.to) == (&other.from, &other.to)
+    }
+}
+
+impl RedirectEdit {
+    pub(crate) fn new(from: &str, to: &str, parse: impl Fn(&str) -> Option<ValueTemplate>) -> Self {
+        let literal = |text: &str| ValueTemplate([ValueTemplatePart::Literal(text.into())].into());
+        let template = |text| parse(text).unwrap_or_else(|| literal(text));
+        Self { from: template(from), regex: Self::regex(from), to: template(to) }
+    }
+
+    /// Compiles `~EXPRESSION`, or `~*EXPRESSION`, which ignores case.
+    pub fn regex(from: &str) -> Option<Regex> {
+        let pattern = from.strip_prefix("~*").or(from.strip_prefix('~'))?;
+        RegexBuilder::new(pattern).case_insensitive(from.starts_with("~*")).size_limit(1 << 20).build().ok()
+    }
+
+    /// Returns the changed URL, or `None` if `from` does not match it.
+    pub fn apply(&self, url: &str, render: impl Fn(&ValueTemplate) -> Option<String>) -> Option<String> {
+        let Some(regex) = &self.regex else { return Some(render(&self.to)? + url.strip_prefix(&render(&self.from)?)?) };
+        // A group's number has one digit, also before a letter.
+        let to = (1..=9).fold(render(&self.to)?, |to, group| to.replace(&format!("${group}"), &format!("${{{group}}}")));
+        let mut edited = String::new();
+        regex.captures(url)?.expand(&to, &mut edited);
+        Some(edited)
     }
 }

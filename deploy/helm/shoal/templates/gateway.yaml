@@ -101,6 +101,7 @@ spec:
             {{- include "shoal.confined" . | nindent 12 }}
           volumeMounts:
             {{- include "shoal.mounts" . | nindent 12 }}
+            - {name: shoal-uploads, mountPath: /var/tmp}
         {{- if (.Values.backup).claim }}
         {{- $flags := list "backup" "--to=/var/backups/shoal" (printf "--every=%s" .Values.backup.every) (printf "--keep=%d" (int .Values.backup.keep)) }}
         {{- if not $stateful }}{{ $flags = append $flags "--any-node" }}{{ end }}
@@ -115,6 +116,8 @@ spec:
           configMap: {name: {{ $name }}}
         - name: routes
           configMap: {name: {{ .Values.configMap | default (printf "%s-routes" $name) | quote }}}
+        - name: shoal-uploads
+          emptyDir: {}
         - name: region
           secret: {secretName: {{ $name }}-region-{{ include "shoal.region" . }}}
         {{- if not $stateful }}

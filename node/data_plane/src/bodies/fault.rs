@@ -27,6 +27,10 @@ pub enum BodyFault {
     Invalid(Vec<Violation>),
     Template(TemplateFailure),
     NoMemory,
+    /// There is no disk space for a buffered upload now.
+    NoSpace,
+    /// The body is larger than all the space for buffered uploads.
+    BeyondSpace,
 }
 
 /// A schema violation in a body or a parameter, with its location.
@@ -94,6 +98,8 @@ impl fmt::Display for BodyFault {
             Self::Template(TemplateFailure::OutOfFuel) => f.write_str("the body takes too much work to be rewritten"),
             Self::Template(TemplateFailure::Character) => f.write_str("a string has a control character, which XML cannot carry"),
             Self::Template(TemplateFailure::Malformed) => f.write_str("the template of this address has written a malformed body"),
+            Self::NoSpace => f.write_str("the gateway has no space to buffer this upload; try again later"),
+            Self::BeyondSpace => f.write_str("the body is larger than the gateway can buffer (`upload_space`)"),
             Self::NoMemory => f.write_str("the gateway's memory for bodies is full; try again later"),
         }
     }

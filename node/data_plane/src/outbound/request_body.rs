@@ -232,6 +232,11 @@ impl LimitedUpload {
         self.translation = Some(Box::new(Translation { messages, trailers: None, batches: 0 }));
     }
 
+    /// Returns the part of the caller's body that has not been read.
+    pub(crate) fn into_rest(self) -> IncomingBody {
+        self.incoming
+    }
+
     pub(crate) fn remove_size_limit(&mut self) {
         self.limits.size_max = u64::MAX;
     }

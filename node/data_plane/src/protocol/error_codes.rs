@@ -1,14 +1,14 @@
 //! The codes of the errors that a request may end with, and what they mean.
 
 /// Every code that a request may end with. Each is a counter that starts at 0, so that its first occurrence shows as an increase.
-pub(crate) const REJECTION_CODES: [&str; 97] = [
+pub(crate) const REJECTION_CODES: [&str; 98] = [
     "E4000", "E4001", "E4002", "E4003", "E4004", "E4005", "E4006", "E4010", "E4011", "E4012", "E4013", "E4014", "E4015", "E4016", "E4017",
     "E4030", "E4031", "E4032", "E4033", "E4034", "E4035", "E4036", "E4037", "E4038", "E4039", "E4040", "E4041", "E4042", "E4043", "E4044",
     "E4045", "E4046", "E4047", "E4050", "E4051", "E4052", "E4053", "E4080", "E4081", "E4082", "E4100", "E4120", "E4130", "E4140", "E4150",
     "E4151", "E4152", "E4160", "E4210", "E4220", "E4290", "E4291", "E4292", "E4293", "E4294", "E4300", "E4310", "E4990", "E5001", "E5002",
     "E5010", "E5020", "E5021", "E5022", "E5023", "E5024", "E5025", "E5026", "E5030", "E5031", "E5032", "E5033", "E5034", "E5035", "E5036",
     "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5043", "E5080", "E5300", "E5301", "E5302", "E5303", "E5304", "E5305", "E5306",
-    "E5307", "E5308", "E5309", "E5310", "E5311", "E5312", "E5313",
+    "E5307", "E5308", "E5309", "E5310", "E5311", "E5312", "E5313", "E5314",
 ];
 
 pub fn meaning(code: &str) -> Option<&'static str> {
@@ -462,5 +462,10 @@ pub const REQUEST_ERRORS: &[(&str, &str)] = &[
         "E5313",
         "The node or its listener shut down while the response was in progress, so it was cut off. `drain.bound` of `[node]` is how long \
          responses may continue; a request that arrives during that time has at least five seconds.",
+    ),
+    (
+        "E5314",
+        "The route has `buffer_uploads`, and the node could not store the body: other uploads have used up `upload_space` of `[node]`, or \
+         the disk of `upload_dir` is full or does not respond. The endpoint has got nothing. `shoal requests ID` has the reason.",
     ),
 ];

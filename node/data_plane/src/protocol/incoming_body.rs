@@ -6,6 +6,7 @@ use cluster::lock;
 use futures_util::task::AtomicWaker;
 use http::{Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::combinators::BoxBody;
 use hyper::body::Incoming;
 use std::{
     error::Error,
@@ -24,6 +25,8 @@ pub enum IncomingBody {
     Whole(Bytes),
     /// A body that the node writes itself, piece by piece, and ends by dropping the sender.
     Own(tokio::sync::mpsc::UnboundedReceiver<Bytes>),
+    /// A body that comes from the file of a buffered upload, or of which a part has been read already.
+    Buffered(BoxBody<Bytes, Box<dyn Error + Send + Sync>>),
     H1(Incoming),
     H2 {
         body: ReceivedBody,
@@ -50,6 +53,7 @@ impl Body for IncomingBody {
             Self::Empty => Poll::Ready(None),
             Self::Whole(body) => Poll::Ready((!body.is_empty()).then(|| Ok(Frame::data(std::mem::take(body))))),
             Self::Own(pieces) => pieces.poll_recv(cx).map(|piece| piece.map(|piece| Ok(Frame::data(piece)))),
+            Self::Buffered(body) => Pin::new(body).poll_frame(cx),
             Self::H1(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
             Self::H2 { body, expects, stream, trailers } => {
                 let frame = Pin::new(body).poll_frame(cx);
@@ -71,6 +75,7 @@ impl Body for IncomingBody {
             Self::Empty => true,
             Self::Whole(body) => body.is_empty(),
             Self::Own(_) => false,
+            Self::Buffered(body) => body.is_end_stream(),
             Self::H1(body) => body.is_end_stream(),
             Self::H2 { body, .. } => body.is_end_stream(),
         }
@@ -81,6 +86,7 @@ impl Body for IncomingBody {
             Self::Empty => SizeHint::with_exact(0),
             Self::Whole(body) => SizeHint::with_exact(body.len() as u64),
             Self::Own(_) => SizeHint::default(),
+            Self::Buffered(body) => body.size_hint(),
             Self::H1(body) => body.size_hint(),
             Self::H2 { body, .. } => body.size_hint(),
         }

@@ -1,12 +1,12 @@
 //! Reads and removes the cookies of a request (RFC 6265, section 5.4).
 
-use config::percent;
+use config::{is_named, percent};
 use http::{HeaderMap, HeaderValue, header};
 use std::{borrow::Cow, sync::Arc};
 
 /// The values of all cookies of that name, in the order in which they were sent.
 pub(super) fn cookies<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [u8]> {
-    pairs(headers).filter_map(split).filter(move |(own, _)| *own == name.as_bytes()).map(|(_, value)| value)
+    pairs(headers).filter_map(split).filter(move |(own, _)| is_named(|| own.iter().copied(), name)).map(|(_, value)| value)
 }
 
 pub(super) fn all_cookies(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
@@ -15,7 +15,7 @@ pub(super) fn all_cookies(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &
 
 /// Removes the cookies of these names.
 pub(super) fn remove_cookies(headers: &mut HeaderMap, names: &[Arc<str>]) {
-    take_cookies(headers, |own| names.iter().any(|name| name.as_bytes() == own));
+    take_cookies(headers, |own| names.iter().any(|name| is_named(|| own.iter().copied(), name)));
 }
 
 /// Removes cookies, and returns their names and values. The others stay, in one header.

@@ -10,3 +10,4 @@ pub(super) mod login;
 pub(super) mod mcp;
 pub(super) mod operation_list;
 pub(super) mod process;
+pub mod uploads;

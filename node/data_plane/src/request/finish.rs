@@ -14,6 +14,7 @@ use crate::{
     request::{
         AdmittedRequest, ResolvedAction,
         admit::{api_version, identify},
+        answer::redirect::with_one_slash,
         context::RequestContext,
         features::{cors, grpc_call, login::RefusalPage},
         rejection::Rejection,
@@ -43,6 +44,13 @@ pub(super) fn adapt_response(
 #[inline(never)]
 fn adapt(response: &mut Response<ResponseBody>, action: &PreparedAction<'_>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
     let route = &admitted.live_route.route;
+    if let Some(edit) = route.object_rules().and_then(|rules| rules.redirect_edit.as_ref()) {
+        let values =
+            TemplateContext { route, checked: &admitted.checked, identity: admitted.identity.as_deref(), request_id: context.request_id() };
+        // A path with two slashes in front would name another host.
+        let within_host = |url: String| if url.starts_with('/') { with_one_slash(&url) } else { url };
+        links::edit_redirects(response.headers_mut(), |url| edit.apply(url, |template| values.render(template)).map(within_host));
+    }
     if let Some(links) = LinkMap::of(admitted) {
         links.rewrite(response.headers_mut());
     }

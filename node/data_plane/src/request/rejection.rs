@@ -461,7 +461,7 @@ impl Rejection {
             | Self::ExternalUnavailable => {
                 headers.insert(header::RETRY_AFTER, HeaderValue::from(1_u64));
             }
-            Self::Body(fault) if **fault == BodyFault::NoMemory => {
+            Self::Body(fault) if matches!(**fault, BodyFault::NoMemory | BodyFault::NoSpace) => {
                 headers.insert(header::RETRY_AFTER, HeaderValue::from(1_u64));
             }
             Self::Unidentified(unidentified) => {

@@ -8,7 +8,7 @@ use crate::{
     protocol::request_target,
     request::{cookies::cookies, head::CheckedRequest},
 };
-use config::{AuthMethod, AuthProvider, Input, InputForm, InputValue, SentValue, ValueTemplatePart};
+use config::{AuthMethod, AuthProvider, Input, InputForm, InputValue, SentValue, ValueTemplatePart, is_named};
 use http::{HeaderMap, request::Parts};
 use std::sync::Arc;
 
@@ -113,7 +113,11 @@ fn is_credential(sent: &SentValue, providers: &[Arc<AuthProvider>]) -> bool {
             matches!(&**name, "authorization" | "cookie" | "x-api-key")
                 || providers.iter().any(|provider| !provider.is_webhook() && provider.header == **name)
         }
-        SentValue::Cookie(name) => providers.iter().any(|provider| provider.cookie.as_ref() == Some(name)),
-        SentValue::Query(name) => providers.iter().any(|provider| provider.query.as_ref() == Some(name)),
+        SentValue::Cookie(name) => {
+            providers.iter().any(|provider| provider.cookie.as_ref().is_some_and(|own| is_named(|| own.bytes(), name)))
+        }
+        SentValue::Query(name) => {
+            providers.iter().any(|provider| provider.query.as_ref().is_some_and(|own| is_named(|| own.bytes(), name)))
+        }
     }
 }

@@ -32,7 +32,7 @@ impl Hint {
     /// endpoints have none.
     pub(crate) fn setting(&self) -> Option<&'static str> {
         Some(match self.topic {
-            "max_body" | "encoded_slash" | "semicolon" | "double_escape" | "websocket" => self.topic,
+            "max_body" | "encoded_slash" | "semicolon" | "double_escape" | "websocket" | "upload_space" => self.topic,
             "path" => "transparent",
             "underscores_refused" => "underscores_in_headers",
             "uri_size" => "bounds.uri_size",

@@ -257,6 +257,9 @@ pub struct ChosenService {
     /// The response status for a request that is stored in the queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue_status: Option<u16>,
+    /// Whether the body is received in full before the endpoint gets it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub buffers_upload: bool,
 }
 
 /// An endpoint that gets no requests while there are others.

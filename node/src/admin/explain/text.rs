@@ -201,6 +201,9 @@ impl ChosenService {
         if self.panic {
             table.row(["  panic", "too few endpoints are healthy, so health is ignored", "", "", ""]);
         }
+        if self.buffers_upload {
+            table.row(["upload", "buffered", "", "", ""]);
+        }
         if let Some(importance) = &self.importance {
             table.row(["importance", importance, "", "", ""]);
         }
@@ -314,6 +317,7 @@ mod tests {
                 method: None,
                 queue: None,
                 queue_status: None,
+                buffers_upload: false,
                 importance: None,
                 name: "inventory".into(),
                 by: ServiceChoiceReason::Sticky,

@@ -40,6 +40,7 @@ fn route_parts(was: &Route, is: &Route) -> impl Iterator<Item = &'static str> {
         ("mirrors", was.mirrors() != is.mirrors()),
         ("fallback", was.fallbacks() != is.fallbacks()),
         ("operations by the body", was.body_operations() != is.body_operations()),
+        ("buffering of uploads", was.buffers_uploads != is.buffers_uploads),
         ("files", was.files != is.files),
         ("bodies of errors", was.errors != is.errors),
         ("links or cookies", (was.response.links, &was.response.cookies) != (is.response.links, &is.response.cookies)),

@@ -31,6 +31,8 @@ pub(super) fn report(tallies: &Tallies, now: Instant, found: &mut FoundProblems)
             Symptom::ProcessorFailure if is_frequent => found.add(ProblemKind::ProcessorFailing, subject, cause),
             Symptom::LoginFailure if tally.recent() >= FAILED_LOGINS_MIN => found.add(ProblemKind::LoginFailing, subject, cause),
             Symptom::LoginFailure | Symptom::LoginRefusal => found.add_counted(ProblemKind::LoginsRefused, subject, *total, cause),
+            Symptom::RefusedUpload => found.add_counted(ProblemKind::UploadsRefused, subject, *total, cause),
+            Symptom::StreamedUpload => found.add_counted(ProblemKind::UploadsStreamed, subject, *total, cause),
             Symptom::RefusedConnection if is_frequent => found.add(ProblemKind::ListenerFull, subject, cause),
             Symptom::RefusedConnection | Symptom::SlowRoute | Symptom::SlowEndpoint | Symptom::Limited | Symptom::ProcessorFailure => {}
         }

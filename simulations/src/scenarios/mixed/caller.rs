@@ -147,6 +147,8 @@ async fn exchange(call: &Call, headers: Vec<(&'static str, String)>) -> Result<A
         request = request.header(name, value);
     }
     let body = Full::new(Bytes::from(call.body().unwrap_or_default()));
+    // A body whose frames are mapped has no known length.
+    let body = if call.is_write() && call.case % 3 == 1 { body.map_frame(|frame| frame).boxed() } else { body.boxed() };
     let stream = TokioIo::new(TcpStream::connect((NODES[call.node], NODE_PORT)).await?);
     let mut connection = JoinSet::new();
     let response = if call.habits.contains("h2") || call.habits.contains(GRPC) {

@@ -125,6 +125,7 @@ pub(super) const FEATURES: &[Feature] = &[
     route("purge", "purge = ['$TEAM']"),
     route("transparent", "transparent = true"),
     route("max_body", "max_body = '64KiB'"),
+    route("buffer_uploads", "buffer_uploads = true"),
     route("deadlines", "deadlines.total = '5s'"),
     route("retry", "retry.max = 2"),
     route("encoded_slash", "encoded_slash = 'keep'"),

@@ -114,6 +114,7 @@ fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
         double_slash: _,
         double_escape: _,
         refuses_above_root: _,
+        buffers_uploads: _,
         websocket: _,
         // These change a response after it has left the cache.
         announcements: _,

@@ -245,7 +245,7 @@ impl LiveRoute {
         self.adapts_responses = route.response.links.is_some_and(|links| links != LinkRewrite::Keep)
             || route.response.cookies.is_some()
             || route.errors.is_some()
-            || route.object_rules().is_some_and(|rules| rules.error_service.is_some())
+            || route.object_rules().is_some_and(|rules| rules.error_service.is_some() || rules.redirect_edit.is_some())
             || route.sides().any(|service| matches!(service.balance, BalancePolicy::Cookie { .. }));
         self.has_choice = self.sides().len() > 1 || !route.fallbacks().is_empty() || self.is_fallback || self.may_list_operations;
         self.may_send_again = !route.fallbacks().is_empty() || self.is_fallback || self.counts_tokens();

@@ -210,7 +210,10 @@ impl Endpoints {
             upstreams.find_or_create(service, located, tls, breaker, now)
         };
         let rank = |located: &LocatedEndpoint| {
-            let locality = located.endpoint.locality(node);
+            let locality = match located.endpoint.locality(node) {
+                Locality::Region if service.spread.ignores_zones => Locality::Zone,
+                locality => locality,
+            };
             let is_region_degraded =
                 locality == Locality::Elsewhere && upstreams.is_region_unhealthy(service, located.endpoint.region.as_ref());
             EndpointRank { priority: located.endpoint.priority, locality, is_region_degraded }

@@ -117,7 +117,7 @@ fn separate(query: &mut String, first: &mut bool) {
 
 /// Whether `raw`, unescaped, is `plain`. A percent sign that begins no escape is taken literally.
 fn spells(raw: &str, plain: &str) -> bool {
-    decode_form(raw).eq(plain.bytes())
+    config::is_named(|| decode_form(raw), plain)
 }
 
 /// Appends `text` with everything but unreserved characters escaped, so that it cannot end its parameter or begin another.

@@ -52,13 +52,19 @@ const THREADS_MAX: usize = 4;
 /// The memory and threads that all checks and edits of bodies on a node share.
 pub struct BodyResources {
     pub memory: MemoryBudget,
+    pub uploads: Arc<super::uploads::UploadStorage>,
     pub charged_work: Arc<ChargedWork>,
     threads: Arc<Semaphore>,
 }
 
 impl Default for BodyResources {
     fn default() -> Self {
-        Self { memory: MemoryBudget::default(), charged_work: Arc::default(), threads: Arc::new(Semaphore::new(THREADS_MAX)) }
+        Self {
+            memory: MemoryBudget::default(),
+            uploads: Arc::default(),
+            charged_work: Arc::default(),
+            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+        }
     }
 }
 

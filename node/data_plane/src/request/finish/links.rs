@@ -47,8 +47,7 @@ impl<'a> LinkMap<'a> {
     }
 
     pub(in crate::request) fn rewrite(&self, headers: &mut HeaderMap) {
-        edit_each(headers, header::LOCATION, |text| self.reference(text));
-        edit_each(headers, header::REFRESH, |text| self.refresh(text));
+        edit_redirects(headers, |url| self.reference(url));
         if self.rule == LinkRewrite::Redirects {
             return;
         }
@@ -127,12 +126,6 @@ impl<'a> LinkMap<'a> {
         rewritten + text
     }
 
-    /// Rewrites the URL of a `Refresh` value such as `5; url=URL`, where the URL may be in quotes.
-    fn refresh(&self, text: &str) -> Option<String> {
-        let url = text[text.to_ascii_lowercase().find("url=")? + 4..].trim_start_matches(['\'', '"', ' ']);
-        Some(format!("{}{}", &text[..text.len() - url.len()], self.reference(url)?))
-    }
-
     /// Whether a link's host and port name an endpoint of the service. The caller's host with an endpoint's port counts too, because
     /// servers build links that way.
     fn is_endpoint(&self, authority: &Authority, port: u16) -> bool {
@@ -162,6 +155,15 @@ impl<'a> LinkMap<'a> {
             && (self.is_named(domain)
                 || self.service.endpoints.load().located.iter().any(|it| it.endpoint.host.eq_ignore_ascii_case(domain)))
     }
+}
+
+/// Edits the URL in `Location`, and that in a `Refresh` value such as `5; url=URL`, where it may be in quotes.
+pub(super) fn edit_redirects(headers: &mut HeaderMap, edit: impl Fn(&str) -> Option<String>) {
+    edit_each(headers, header::LOCATION, &edit);
+    edit_each(headers, header::REFRESH, |text| {
+        let url = text[text.to_ascii_lowercase().find("url=")? + 4..].trim_start_matches(['\'', '"', ' ']);
+        Some(format!("{}{}", &text[..text.len() - url.len()], edit(url)?))
+    });
 }
 
 fn edit_each(headers: &mut HeaderMap, name: HeaderName, edit: impl Fn(&str) -> Option<String>) {

@@ -33,7 +33,8 @@ pub(super) fn kind(fault: &BodyFault) -> RejectionKind {
         BodyFault::MediaType(_) | BodyFault::Coding => {
             shape(StatusCode::UNSUPPORTED_MEDIA_TYPE, "E4151", "type or coding of the body not supported", 12)
         }
-        BodyFault::TooLarge | BodyFault::TooManyValues => Rejection::BodyTooLarge.shape(),
+        BodyFault::TooLarge | BodyFault::TooManyValues | BodyFault::BeyondSpace => Rejection::BodyTooLarge.shape(),
+        BodyFault::NoSpace => shape(StatusCode::SERVICE_UNAVAILABLE, "E5314", "gateway has no space for the upload", 14),
         BodyFault::NoMemory => shape(StatusCode::SERVICE_UNAVAILABLE, "E5302", "gateway has no memory for the body", 14),
     }
 }

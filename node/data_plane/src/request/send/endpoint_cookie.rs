@@ -16,9 +16,13 @@ use config::BalancePolicy;
 use http::{HeaderMap, HeaderValue, header};
 use std::sync::Arc;
 
-fn read(headers: &HeaderMap, name: &str) -> Option<(u64, u64)> {
-    let value = cookies(headers, name).find_map(|value| u128::from_str_radix(str::from_utf8(value).ok()?, 16).ok())?;
-    Some(((value >> 64) as u64, value as u64))
+/// The most cookies of one name that are read. A browser also sends those that other services have set for shorter paths.
+const COOKIES_MAX: usize = 4;
+
+/// Returns the number and the mark of each affinity cookie.
+fn read(headers: &HeaderMap, name: &str) -> impl Iterator<Item = (u64, u64)> {
+    let values = cookies(headers, name).filter_map(|value| u128::from_str_radix(str::from_utf8(value).ok()?, 16).ok());
+    values.take(COOKIES_MAX).map(|value| ((value >> 64) as u64, value as u64))
 }
 
 pub(in crate::request) fn mark(secret: &KeyWriter, service: &LiveService, endpoint_id: u64) -> u64 {
@@ -38,7 +42,7 @@ pub(in crate::request) fn number(
     is_split: bool,
     random: impl FnOnce() -> u64,
 ) -> u64 {
-    match read(headers, name) {
+    match read(headers, name).next() {
         Some((number, _)) if !is_split => number,
         own => tagged(own.map_or_else(random, |(number, _)| number), service),
     }
@@ -51,15 +55,17 @@ pub fn side(to: &LiveForward, headers: &HeaderMap) -> Option<usize> {
     to.split.iter().position(|it| {
         let has_weight = std::mem::replace(&mut before, it.upto) < it.upto;
         let BalancePolicy::Cookie { name, .. } = &it.service.service.balance else { return false };
-        to.sticky.is_none() && has_weight && read(headers, name).is_some_and(|(number, _)| number == tagged(number, &it.service))
+        to.sticky.is_none() && has_weight && read(headers, name).any(|(number, _)| number == tagged(number, &it.service))
     })
 }
 
 /// Whether a line of `Cookie` has only the session affinity cookie, which says nothing about who the caller is.
 pub(in crate::request) fn is_alone(line: &HeaderValue, service: &LiveService) -> bool {
     let BalancePolicy::Cookie { name, .. } = &service.service.balance else { return false };
-    let value = line.as_bytes().strip_prefix(name.as_bytes()).and_then(|rest| rest.strip_prefix(b"="));
-    value.is_some_and(|value| value.iter().all(u8::is_ascii_hexdigit))
+    line.as_bytes().split(|byte| *byte == b';').all(|pair| {
+        let value = pair.trim_ascii().strip_prefix(name.as_bytes()).and_then(|rest| rest.strip_prefix(b"="));
+        value.is_some_and(|value| value.iter().all(u8::is_ascii_hexdigit))
+    })
 }
 
 /// Returns the id of the endpoint that the caller's session affinity cookie points to.
@@ -70,8 +76,8 @@ pub(in crate::request) fn marked_endpoint(
     secret: impl FnOnce() -> Option<KeyWriter>,
 ) -> Option<u64> {
     let BalancePolicy::Cookie { name, .. } = &service.service.balance else { return None };
-    let (_, wanted) = read(headers, name)?;
-    with_mark(service, wanted, &secret()?)
+    let secret = secret()?;
+    read(headers, name).find_map(|(_, wanted)| with_mark(service, wanted, &secret))
 }
 
 /// Returns the id of the service's endpoint that has this mark.
@@ -99,8 +105,9 @@ pub(in crate::request) fn set(
     let Some(id) = answering_endpoint(service, context).filter(|id| forward.to.affinity.key() != Some(*id)) else { return };
     let mark = mark(&context.connection.environment.cache.secret.load().cookie_writer(), service, id);
     let max_age = max_age_s.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
-    let secure = if admitted.checked.origin.scheme == Scheme::Https { "; Secure" } else { "" };
-    let cookie =
-        format!("{name}={:016x}{mark:016x}; Path=/; HttpOnly; SameSite=Lax{max_age}{secure}", target.affinity.key().unwrap_or_default());
-    headers.append(header::SET_COOKIE, HeaderValue::try_from(cookie).expect("the name was checked"));
+    let of_ingress = admitted.live_route.route.object_rules().and_then(|rules| rules.cookie_attributes.as_deref());
+    let attributes = of_ingress.unwrap_or("Path=/; HttpOnly; SameSite=Lax");
+    let secure = if admitted.checked.origin.scheme == Scheme::Https && !attributes.ends_with("; Secure") { "; Secure" } else { "" };
+    let cookie = format!("{name}={:016x}{mark:016x}; {attributes}{max_age}{secure}", target.affinity.key().unwrap_or_default());
+    headers.append(header::SET_COOKIE, HeaderValue::try_from(cookie).expect("the name and the attributes were checked"));
 }

@@ -119,6 +119,8 @@ fn policy() -> AccessLogPolicy {
         workers: None,
         max_connections: 1,
         max_connections_per_address: 1,
+        upload_dir: "/var/tmp".into(),
+        upload_space: config::ByteSize(0),
         memory: None,
         overload: false,
         trusted_proxies: Vec::new(),

@@ -359,6 +359,10 @@ families! {
     BODY_PROBLEMS: Counter, Count, "shoal_body_problems_total" { route: Named(Route), result: Fixed };
     /// Memory used for bodies on routes that validate or transform them. The maximum is 256 MiB.
     BODY_MEMORY_USED: Gauge, Bytes, "shoal_body_memory_used_bytes" {};
+    /// Request bodies on routes with `buffer_uploads`: kept in `memory` or a `file`, `streamed` for lack of a directory, or `refused`.
+    BUFFERED_UPLOADS: Counter, Count, "shoal_buffered_uploads_total" { result: Fixed };
+    /// Disk space used for buffered uploads. The maximum is `upload_space` of `[node]`.
+    UPLOAD_SPACE_USED: Gauge, Bytes, "shoal_upload_space_used_bytes" {};
     /// Requests that failed over to a `fallback` service, by what happened at the previous service: `unreachable`, `throttled` (429),
     /// `failed` (5xx or a broken connection), `refused` (another of `statuses`) or `timeout`. A service that was not asked was `down`,
     /// `drained`, or `paused` (because of its `Retry-After`).

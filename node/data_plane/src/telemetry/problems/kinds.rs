@@ -67,6 +67,7 @@ kinds! {
     CredentialsFailing "credentials_failing" Problem 0 "services for which no token can be fetched" "upstreams";
     CredentialsRefused "credentials_refused" Problem 0 "services that refuse shoal's credentials" "requests --kind refused,retried";
     MethodsUnknown "methods_unknown" Problem 0 "gRPC services that do not describe their methods" "upstreams";
+    UploadsRefused "uploads_refused" Problem 0 "nodes without space to buffer uploads" "requests --reason E5314";
     ProcessorFailing "processor_failing" Problem 0 "processors that fail" "requests";
     ApplicationRefused "application_refused" Problem 0 "logins whose issuer does not accept the application" "requests --reason E5311";
     RefreshesFailing "refreshes_failing" Problem 0 "logins whose sessions cannot be refreshed" "requests";
@@ -95,6 +96,7 @@ kinds! {
     TelemetryLost "telemetry_lost" Problem 0 "logs or traces that are lost" "events --kind node";
     NodeChanging "node_changing" Note 0 "nodes that are starting or leaving" "members";
     RecordsInMemory "records_in_memory" Note 0 "nodes that keep clients and API keys only while they run" "keys list";
+    UploadsStreamed "uploads_streamed" Note 0 "nodes that stream large uploads in spite of `buffer_uploads`" "members";
     NodeOlder "node_older" Note 0 "nodes whose release is too old to report problems" "members";
     ClockDiffers "clock_differs" Note 0 "nodes whose clock is a little off" "members";
     ConfigurationDiffers "configuration_differs" Note 0 "nodes that serve another configuration" "members";

@@ -33,6 +33,10 @@ pub enum Symptom {
     LoginRefusal,
     /// Refused connections, counted by listener.
     RefusedConnection,
+    /// Uploads for which there was no space, counted by node.
+    RefusedUpload,
+    /// Uploads that should have been buffered and were streamed, counted by node.
+    StreamedUpload,
 }
 
 #[derive(Default)]

@@ -22,6 +22,7 @@ fn with_route<'l>(ledger: &'l Ledger, call: &'l Call) -> Option<(&'l Answer, &'l
 pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let (answer, route) = with_route(ledger, call)?;
     let is_of_store = answer.status == 200 && answer.body["version"].is_u64();
+    let lacks_length = |made: usize| !ledger.arrivals[made].body.is_null() && ledger.arrivals[made].header("content-length").is_none();
     let (promise, symptom, evidence) = if route.has("ext_proc.response") && answer.text.contains(CARD) {
         (Promise::Secrets, "passes a processor unseen", "gets the card that the processor masks")
     } else if is_of_store && !call.is_write() && has_any(&route.features, AUTH) && may_be_shared(answer) {
@@ -36,6 +37,8 @@ pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
         (Promise::OwnAnswer, "session without its endpoint", "gets the id of a session without a mark")
     } else if call.habits.contains(GRPC) && answer.made.is_some() && answer.status == 200 && !answer.text.contains("grpc-status") {
         (Promise::OwnAnswer, "status of a call lost", "gets no status of gRPC")
+    } else if route.has("buffer_uploads") && call.is_write() && !call.habits.contains(GRPC) && answer.made.is_some_and(lacks_length) {
+        (Promise::OwnAnswer, "upload not buffered", "reaches its endpoint without a length")
     } else {
         return None;
     };

@@ -95,6 +95,8 @@ fn policy(headers: &[&str], redact: &[&str]) -> AccessLogPolicy {
         workers: None,
         max_connections: 1,
         max_connections_per_address: 1,
+        upload_dir: "/var/tmp".into(),
+        upload_space: config::ByteSize(0),
         memory: None,
         overload: false,
         trusted_proxies: Vec::new(),

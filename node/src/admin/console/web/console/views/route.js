@@ -25,7 +25,7 @@ const GROUPS = {
   "Who may call": {
     auth: "authentication", auth_rule: "credentials needed", scopes: "scopes", roles: "roles", claims: "claims", require: "conditions", allow: "only from", deny: "not from", cors: "CORS",
   },
-  "Limits and checks": { limits: "limits", cost: "cost", importance: "importance", max_body: "largest body", validate: "body schema", openapi: "OpenAPI", process: "processors" },
+  "Limits and checks": { limits: "limits", cost: "cost", importance: "importance", max_body: "largest body", buffer_uploads: "buffers uploads", validate: "body schema", openapi: "OpenAPI", process: "processors" },
   "Where requests go": {
     closed: "closed", service: "service", split: "split", sticky: "sticky by", api: "API", version_from: "version from", version_default: "default version", versions: "versions",
     enqueue: "queue", files: "files", redirect: "redirect", respond: "fixed answer", mirror: "mirrors", deadlines: "timeouts", retry: "retries",

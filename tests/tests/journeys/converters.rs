@@ -190,3 +190,31 @@ async fn a_broken_or_endless_file_is_refused_with_its_place() {
         assert!(converted.status == 1 && converted.text.is_empty() && converted.said.contains(said), "{}", converted.said);
     }
 }
+
+#[tokio::test]
+async fn an_include_takes_classes_and_wildcards_in_directories() {
+    let location = |name: &str| format!("location /{name} {{ return 204; }}");
+    let files = [("a/1.conf", "one"), ("b/2.conf", "two"), ("b/x.conf", "letter"), (".c/3.conf", "hidden"), ("d/4.conf", "excluded")];
+    let files = files.map(|(path, name)| (format!("sites/{path}"), location(name)));
+    let main = ("nginx.conf", "server { listen 8080; include sites/[!d]*/[[:digit:]].con[e-g]; }");
+    let converted = convert(&[main].into_iter().chain(files.iter().map(|(path, text)| (&**path, &**text))).collect::<Vec<_>>(), &[]).await;
+    let found = ["one", "two", "letter", "hidden", "excluded"].map(|name| converted.text.contains(&format!("/{name}*")));
+    assert_eq!((converted.status, found), (0, [true, true, false, false, false]), "{}", converted.text);
+}
+
+#[tokio::test]
+async fn an_if_of_a_server_multiplies_only_the_locations_that_read_its_result() {
+    let text = "server { listen 8080; set $kind a; if ($http_x_b) { set $kind b; } if ($request_method = POST) { set $kind c; }
+        location /plain { return 204; } location /reading { return 200 $kind; } location /passing { rewrite ^ /reading last; } }";
+    let converted = convert(&[("nginx.conf", text)], &[]).await;
+    let counts = ["/plain*", "/reading*", "/passing*"].map(|path| converted.text.matches(path).count());
+    assert_eq!((converted.status, counts), (0, [1, 3, 3]), "{}", converted.text);
+}
+
+#[tokio::test]
+async fn a_file_of_which_nothing_can_be_served_becomes_a_closed_one() {
+    for text in ["events {} http {}", "server { listen 8080; set_real_ip_from proxy.internal; return 204; }"] {
+        let converted = convert(&[("nginx.conf", text)], &[]).await;
+        assert!(converted.status == 1 && converted.is_closed("closed"), "{}", converted.text);
+    }
+}

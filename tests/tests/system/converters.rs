@@ -56,3 +56,9 @@ async fn the_servers_of_certbot_become_listeners_and_a_burst_admits_one_more() {
     );
     assert!(converted.route("a-test-other-2").contains("match = \"/**\"\nlisten = [\"http\"]\nrespond = { status = 404 }"));
 }
+
+#[tokio::test]
+async fn sessions_errors_added_endpoints_and_uploads_go_as_with_nginx() {
+    let output = run("python3", &["-B", &format!("{FOLDER}/sequences.py"), &shoal_program().display().to_string()]).await;
+    assert!(output.status.success(), "{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+}

@@ -70,7 +70,7 @@ pub fn convert_kong(name: &str, documents: &[Value], ignore: &[String]) -> Resul
         ledger.note(&import);
         output.head.insert(1, import);
     }
-    output.finish(ledger)
+    Ok(output.finish(ledger))
 }
 
 struct Converter<'a> {

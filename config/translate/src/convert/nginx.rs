@@ -7,11 +7,14 @@
 mod answers;
 mod auth_request;
 mod conditions;
+mod deferred;
 mod directives;
 mod error_pages;
 mod expressions;
+pub(crate) mod failover;
 mod files;
 mod forwarding;
+mod glob;
 mod guards;
 mod headers;
 mod includes;
@@ -55,7 +58,7 @@ const ALWAYS_DIFFERENT: [&str; 7] = [
     "differs: over TLS, a `Host` that is neither the server name nor on the certificate gets 421; shoal adds `CDN-Loop`, `RateLimit` and `Cache-Status`",
     "differs: errors have other bodies, a path without a route gets 404 for any method, and `Upgrade` passes on every route",
     "differs: shoal adds a `Cache-Control` of its own to errors, to HTML files, and to responses behind a login",
-    "differs: bodies are not buffered, so one without `Content-Length` reaches the endpoint in chunks; its `Server` and `X-Accel-*` reach callers",
+    "differs: responses are not buffered, and a request with a body over 64 KiB is not repeated once it was sent; an endpoint's `Server` and `X-Accel-*` reach callers",
 ];
 
 /// Whether `text` looks like an nginx configuration: it has a block that only nginx has.
@@ -82,10 +85,10 @@ pub fn convert_nginx(path: &Path, text: &str, source: &dyn ConfigSource, ignore:
     let mut ledger = Ledger::new(ignore);
     let main = Scope::new(Block::read(&main, 'm', &mut ledger));
     let http = main.enter(Block::read(main.one("http").map_or(&[], |http| &http.block), 'h', &mut ledger));
-    if http.own().all("server").is_empty() {
-        let missing = http.blocks().flat_map(|block| &block.closed).find(|reason| reason.starts_with("closed: `include`"));
-        let message =
-            format!("it has no `server` for HTTP{}", missing.map(|reason| reason.replacen("closed:", ";", 1)).unwrap_or_default());
+    let is_empty = http.own().all("server").is_empty();
+    if let (true, Some(missing)) = (is_empty, http.blocks().flat_map(|block| &block.closed).find(|it| it.starts_with("closed: `include`")))
+    {
+        let message = format!("it has no `server` for HTTP{}", missing.replacen("closed:", ";", 1));
         return Err(ConvertError { code: codes::EMPTY, message, help: "convert the output of `nginx -T`, which has all included files" });
     }
 
@@ -93,14 +96,17 @@ pub fn convert_nginx(path: &Path, text: &str, source: &dyn ConfigSource, ignore:
     output.head.push(format!("Converted from {} by `shoal convert`.", path.file_name().unwrap_or_default().display()));
     output.head.extend(ALWAYS_DIFFERENT.map(String::from));
     output.head.extend(ledger.take_comments());
+    if is_empty {
+        return Ok(output.all_closed("it has no `server` for HTTP; the output of `nginx -T` has all included files", ledger));
+    }
     let upstream = |it: &&'_ Directive| it.arg(0).to_ascii_lowercase();
     let upstreams =
         http.own().all("upstream").iter().map(|it| (upstream(it), (*it, Rc::new(Block::read(&it.block, 'u', &mut ledger))))).collect();
     let maps = http.own().all("map").iter().chain(http.own().all("geo")).map(|map| (maps::variable_of(map), *map)).collect();
     let inside = main.one("http").map_or(&[][..], |http| &http.block);
     let mut converter = Converter { output, upstreams, maps, ..Converter::new(http, inside, source, ledger) };
-    converter.servers()?;
-    converter.output.finish(converter.ledger)
+    converter.servers();
+    Ok(converter.output.finish(converter.ledger))
 }
 
 fn within(name: &str, block: Vec<Directive>) -> Vec<Directive> {

@@ -149,11 +149,13 @@ pub(super) fn routes(rules: &[Rule], hosts: &[String]) -> Result<Vec<Table>, Con
         let siblings = siblings.filter(|other| other.paths == rule.paths && !CONDITIONS.iter().any(|key| other.table.has(key)));
         let taken_methods: Vec<&str> = siblings.flat_map(|other| &other.methods).map(String::as_str).collect();
         let placed = place(rule, |path| exact_paths.get(path).is_some_and(|taker| *taker < index), &taken_methods, &later);
-        let tied: Vec<usize> = (0..later.len()).filter(|at| later[*at].ties_with(&placed.places)).collect();
+        let mut tied: Vec<usize> = (0..later.len()).filter(|at| later[*at].ties_with(&placed.places)).collect();
         for conditions in copies(&placed, &tied, &mut later) {
             let copy = Placed { conditions, places: placed.places.clone(), ..placed };
             count += copy.places.len() * hosts.len();
             later.push(copy.ranked(tied.iter().map(|at| &later[*at])));
+            // A request that repeats a parameter fits several copies.
+            tied.push(later.len() - 1);
         }
         if count > PLACES_MAX || later.len() > RULES_MAX {
             return Err(too_many(format!("the routes would need more than {PLACES_MAX} matches")));

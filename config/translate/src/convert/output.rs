@@ -83,19 +83,42 @@ impl Output {
         name
     }
 
-    pub(super) fn finish(mut self, mut ledger: Ledger) -> Result<Conversion, ConvertError> {
+    pub(super) fn finish(mut self, mut ledger: Ledger) -> Conversion {
         self.head.insert(1, LEGEND.into());
         self.head.extend(ledger.take_comments());
         let rank = |table: &Table| ["[node", "[listen", "[auth", "[limit"].iter().position(|kind| table.header.starts_with(kind));
         self.tables.cold_sort_by_key(|table| rank(table).unwrap_or(usize::MAX));
-        let mut text = self.repaired(&mut ledger)?;
+        let mut text = match self.repaired(&mut ledger) {
+            Ok(text) => text,
+            Err(error) => return self.all_closed(&error.message, ledger),
+        };
         self.share_defaults();
         let (shorter, _) = self.text();
         if errors_of(&shorter).is_empty() {
             text = shorter;
         }
         let closed_routes = self.routes.iter().filter(|route| !route.closed.is_empty()).count();
-        Ok(Conversion { text, counts: ledger.counts(), notes: ledger.notes, routes: self.routes.len(), closed_routes })
+        Conversion { text, counts: ledger.counts(), notes: ledger.notes, routes: self.routes.len(), closed_routes }
+    }
+
+    /// Returns a file that answers 503 on loopback, and has all that was converted as comments.
+    pub(super) fn all_closed(self, why: &str, mut ledger: Ledger) -> Conversion {
+        let reason = format!("closed: {why}");
+        ledger.note(&reason);
+        let mut closed = Self::default();
+        closed.head.push("Nothing is served. Correct what follows the first route, and put it in the place of these two tables.".into());
+        closed.add("listen.closed", vec![("bind", "127.0.0.1:8080".into())]);
+        closed.add_routes(vec![Table {
+            keys: vec![("id", "closed".into()), ("match", "/**".into())],
+            closed: vec![reason],
+            ..Table::default()
+        }]);
+        let mut text = closed.text().0 + "\n";
+        for line in self.text().0.lines() {
+            write_comment(&mut text, line);
+        }
+        let routes = self.routes.len().max(1);
+        Conversion { text, counts: ledger.counts(), notes: ledger.notes, routes, closed_routes: routes }
     }
 
     /// Repairs the converted configuration until `shoal check` accepts every table, and returns its text. A route that names a removed
@@ -159,9 +182,10 @@ impl Output {
     /// Moves the values that all converted routes share into `[defaults]`. Routes that answer 503 because they could not be converted must
     /// have the value too, because a default also applies to routes that a user adds or enables later.
     fn share_defaults(&mut self) {
-        const OF_SERVICES: [&str; 9] = [
+        const OF_SERVICES: [&str; 10] = [
             "transparent",
             "above_root",
+            "buffer_uploads",
             "request.set",
             "request.remove",
             "response.remove",

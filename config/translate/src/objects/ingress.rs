@@ -3,6 +3,7 @@
 //! An Ingress with an access restriction that shoal does not understand fails closed: its routes still match their requests and answer 503.
 
 mod access;
+mod affinity;
 mod annotations;
 mod behaviour;
 mod canary;

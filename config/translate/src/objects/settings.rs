@@ -26,7 +26,7 @@ const SIZE_MAX: usize = 64 << 10;
 const ROUTE_KEYS: &[&str] = &[
     "auth", "scopes", "roles", "claims", "require", "allow", "deny", "cors", "limit", "cost", "limit_headers", "importance", "request", "response",
     "validate", "openapi", "errors", "compress", "cache", "read_only_post", "max_body", "deadlines", "retry", "sticky", "encoded_slash", "semicolon",
-    "double_slash", "double_escape", "above_root", "websocket", "access_log", "transparent",
+    "double_slash", "double_escape", "above_root", "websocket", "access_log", "transparent", "buffer_uploads",
 ];
 /// The route keys whose defaults change if a route sets `transparent`.
 const LIFTED_KEYS: [&str; 6] = ["max_body", "deadlines", "encoded_slash", "semicolon", "double_slash", "double_escape"];

@@ -177,6 +177,7 @@ impl Converter<'_> {
             keys.extend(paths.replace_start(&format!("{base}{slash}")));
         }
         keys.extend([("transparent", true.into()), ("above_root", "reject".into()), ("deadlines", super::services::deadlines(service))]);
+        keys.extend((route.get("request_buffering") != false).then(|| ("buffer_uploads", true.into())));
         base
     }
 

@@ -13,7 +13,7 @@ use crate::convert::{
     paths::{Paths, escape},
     secrets::may_be_secret,
 };
-use config::{ColdCollect as _, ColdSort as _};
+use config::{ANY_CASE, ColdCollect as _, ColdSort as _};
 use regex::Regex;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -214,8 +214,8 @@ impl<'a> Converter<'a> {
                 (true, "cookie".into())
             }
             ("arg", parameter) if !guards => {
-                self.ledger.differs(&step.origin, "the parameter's name has to be in lower case, and its value is decoded");
-                (false, parameter.into())
+                self.ledger.differs(&step.origin, "the parameter's value is decoded");
+                (false, format!("{ANY_CASE}{parameter}"))
             }
             _ => return None,
         };

@@ -49,6 +49,7 @@ const CONVERTED: &[(&str, usize, usize, &str)] = &[
     ("hsl", 1, 1, "auth_request satisfy client_max_body_size default_type gzip_static brotli_static limit_req_status limit_conn_status \
         limit_req_dry_run set_real_ip_from real_ip_header real_ip_recursive proxy_cache proxy_hide_header grpc_hide_header proxy_intercept_errors proxy_method \
         proxy_connect_timeout proxy_read_timeout grpc_connect_timeout grpc_read_timeout proxy_pass_request_headers proxy_pass_request_body \
+        proxy_http_version proxy_request_buffering proxy_next_upstream_tries \
         proxy_ssl_verify proxy_ssl_name proxy_ssl_trusted_certificate proxy_ssl_certificate proxy_ssl_certificate_key"),
     ("hsl", 1, 2, "proxy_redirect proxy_cookie_path proxy_cookie_domain"),
     ("hsl", 2, 2, "proxy_set_header grpc_set_header auth_request_set limit_conn"),
@@ -74,7 +75,7 @@ const NEEDLESS: &str = "user worker_processes worker_rlimit_nofile worker_rlimit
     gzip_types gzip_vary gzip_proxied gzip_comp_level gzip_min_length gzip_buffers gzip_http_version gzip_disable \
     ssl_session_cache ssl_session_timeout ssl_session_tickets ssl_prefer_server_ciphers ssl_buffer_size ssl_dhparam \
     ssl_trusted_certificate proxy_ssl_server_name proxy_ssl_session_reuse proxy_ssl_verify_depth \
-    proxy_http_version proxy_buffering proxy_request_buffering proxy_buffers proxy_buffer_size proxy_busy_buffers_size \
+    proxy_buffering proxy_buffers proxy_buffer_size proxy_busy_buffers_size \
     proxy_max_temp_file_size proxy_temp_file_write_size proxy_socket_keepalive proxy_send_timeout proxy_pass_header grpc_send_timeout \
     grpc_buffer_size grpc_socket_keepalive proxy_cache_lock proxy_cache_lock_timeout proxy_cache_revalidate \
     proxy_cache_min_uses proxy_cache_background_update proxy_cache_lock_age split_clients aio_write read_ahead request_pool_size connection_pool_size \
@@ -102,7 +103,7 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("ssl_verify_depth", "a chain of any usual length is accepted"),
     ("resolver", "the name servers of the system are asked"),
     ("proxy_cache_methods", "only answers to GET and HEAD are stored"),
-    ("proxy_next_upstream_tries proxy_next_upstream_timeout", "a request is repeated once; see `retry`"),
+    ("proxy_next_upstream_timeout", "only `retry.max` and `deadlines.total` end the retries"),
     ("absolute_redirect", "redirects have a scheme and a host, so a proxy in front that terminates TLS has to be among `trusted_proxies`"),
     ("port_in_redirect server_name_in_redirect", "redirects within a host keep the caller's host and port"),
     ("merge_slashes", "routes always match the path with merged slashes; see `double_slash`"),

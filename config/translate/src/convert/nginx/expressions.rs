@@ -9,7 +9,7 @@ use super::{
     values::{Variables, has_capture},
 };
 use crate::convert::secrets::may_be_secret;
-use config::{ColdSort as _, networks};
+use config::{ANY_CASE, ColdSort as _, networks};
 use serde_json::json;
 use std::cmp::Reverse;
 
@@ -128,8 +128,8 @@ impl<'a> Converter<'a> {
             ("forwarded", "proto") => return is_value.then(|| "scheme".into()),
             ("uri", "") => return is_value.then(|| "url_path".into()),
             ("http", header) if header != "host" => ("headers", header.replace('_', "-")),
-            ("cookie", cookie) if is_value => ("cookie", cookie.into()),
-            ("arg", parameter) if is_value => ("query", parameter.into()),
+            ("cookie", cookie) if is_value => ("cookie", format!("{ANY_CASE}{cookie}")),
+            ("arg", parameter) if is_value => ("query", format!("{ANY_CASE}{parameter}")),
             _ => return reading.variables.facts.get(variable).map(|fact| json!(fact).to_string()),
         };
         let is_removed = is_forwarding_header(&field) || matches!(&*field, "connection" | "upgrade" | "te" | "x-request-id");

@@ -1,10 +1,15 @@
 //! Reads an nginx configuration file and all files that it includes, from disk or from the output of `nginx -T`.
 
-use super::syntax::{Directive, parse};
+use super::{
+    glob::{NamePattern, is_pattern},
+    syntax::{Directive, parse},
+};
 use crate::convert::{CONVERT_SIZE_MAX, ConvertError};
 use config::{ColdSort as _, ConfigSource};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsString,
+    io::{self, ErrorKind},
     path::{Path, PathBuf},
 };
 
@@ -82,7 +87,7 @@ impl Reader<'_> {
         for path in copy.into_iter().chain([written]).map(|name| self.folder.join(name)) {
             let files = self.files_of(&path);
             // The file of this machine must not take the place of a copy that may not be read.
-            let is_denied = || self.source.read(&path).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied);
+            let is_denied = || self.source.read(&path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
             if files.is_some() || copy.is_some() && is_denied() {
                 return files;
             }
@@ -92,29 +97,46 @@ impl Reader<'_> {
 
     /// Returns the path and text of each file that matches `path`. Returns `None` if the file, or the directory of a pattern, is missing.
     fn files_of(&self, path: &Path) -> Option<Vec<(PathBuf, String)>> {
-        let folder = path.parent()?;
-        let name = path.file_name()?.to_str()?;
-        let mut paths = vec![path.to_path_buf()];
-        if name.contains(['*', '?']) {
-            let pattern = regex::escape(name).replace("\\*", ".*").replace("\\?", ".");
-            let pattern = regex::Regex::new(&format!("^{pattern}$")).ok()?;
-            paths = if self.sections.is_empty() {
-                self.source.list(if folder.as_os_str().is_empty() { Path::new(".") } else { folder }).ok()?
-            } else {
-                self.sections.keys().filter(|path| path.parent() == Some(folder)).cloned().collect()
-            };
-            let fits = |name: &str| !name.starts_with('.') && pattern.is_match(name);
-            paths.retain(|path| path.file_name().and_then(|name| name.to_str()).is_some_and(fits));
-            paths.cold_sort();
-        }
-        // These patterns are not searched, and must not count as patterns without a match.
-        if name.contains('[') || folder.to_string_lossy().contains(['*', '?', '[']) {
-            return None;
-        }
+        let paths =
+            if is_pattern(path.strip_prefix(self.folder).unwrap_or(path).to_str()?) { self.matches(path)? } else { vec![path.into()] };
         let text = |path: &Path| match self.sections.is_empty() {
             true => self.source.read(path).ok().map(|content| String::from_utf8_lossy(&content).into_owned()),
             false => self.sections.get(path).cloned(),
         };
         paths.into_iter().map(|path| text(&path).map(|text| (path, text))).collect()
+    }
+
+    /// Returns the paths that a pattern matches, in nginx's order. `None` if the directory before its first wildcard is missing, or if
+    /// any directory cannot be read.
+    fn matches(&self, pattern: &Path) -> Option<Vec<PathBuf>> {
+        let start = pattern
+            .ancestors()
+            .find(|start| *start == self.folder || !is_pattern(&start.strip_prefix(self.folder).unwrap_or(start).to_string_lossy()))?;
+        let mut found = vec![start.to_path_buf()];
+        for segment in pattern.strip_prefix(start).ok()? {
+            let name = NamePattern::new(segment.to_str()?)?;
+            for folder in std::mem::take(&mut found) {
+                match self.names_in(&folder) {
+                    Ok(_) if segment == ".." => found.push(folder.join(segment)),
+                    Ok(names) => found.extend(names.iter().filter(|it| name.matches(&it.to_string_lossy())).map(|it| folder.join(it))),
+                    Err(error) if folder != start && matches!(error.kind(), ErrorKind::NotADirectory | ErrorKind::NotFound) => {}
+                    Err(_) => return None,
+                }
+                if found.len() > FILES_MAX {
+                    return None;
+                }
+            }
+        }
+        found.cold_sort_by_key(|path| path.as_os_str().to_owned());
+        Some(found)
+    }
+
+    fn names_in(&self, folder: &Path) -> io::Result<BTreeSet<OsString>> {
+        if !self.sections.is_empty() {
+            let below = self.sections.range(folder.to_path_buf()..).map_while(|(path, _)| path.strip_prefix(folder).ok());
+            return Ok(below.filter_map(|path| Some(path.iter().next()?.into())).collect());
+        }
+        let paths = self.source.list(if folder.as_os_str().is_empty() { Path::new(".") } else { folder })?;
+        Ok(paths.iter().filter_map(|path| Some(path.file_name()?.into())).collect())
     }
 }

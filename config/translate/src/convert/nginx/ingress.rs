@@ -284,6 +284,9 @@ impl<'a> Converter<'a> {
         keys.extend(path);
         keys.extend(self.request_headers(way, pass).0);
         keys.extend(self.cookie_flags(way));
+        if let Some(buffering) = way.scope.one("proxy_request_buffering").filter(|it| it.arg(0) == "off") {
+            self.ledger.differs(&buffering.origin, "only the annotation `proxy-request-buffering` turns buffering off");
+        }
         let mut deadlines = self.deadlines(way, pass);
         if way.scope.one(&pass.name().replace("pass", "read_timeout")).is_none()
             && let Value::Object(all) = &mut deadlines

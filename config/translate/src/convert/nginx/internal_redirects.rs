@@ -71,7 +71,12 @@ impl<'a> Converter<'a> {
         self.take_notes(way);
     }
 
-    fn enter_location(&mut self, way: &Way<'a>, location: &Rc<Location<'a>>, rules: &mut Vec<Rule>) {
+    pub(super) fn enter_location(&mut self, way: &Way<'a>, location: &Rc<Location<'a>>, rules: &mut Vec<Rule>) {
+        let mut deferred = way.deferred.clone();
+        let needed = if deferred.is_empty() { Vec::new() } else { self.take_needed(&mut deferred, location) };
+        if !needed.is_empty() {
+            return self.follow_by_method(&Way { deferred, entering: Some(location.clone()), ..way.clone() }, &needed, rules);
+        }
         let mut inner = way.in_location(location);
         if way.target.is_none() {
             inner.entry = Rc::clone(location);

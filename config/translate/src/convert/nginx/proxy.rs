@@ -86,7 +86,18 @@ impl<'a> Converter<'a> {
         keys.extend(self.cookie_flags(way));
         keys.extend(self.cache(way));
         keys.extend([("transparent", true.into()), ("above_root", "reject".into()), ("deadlines", self.deadlines(way, pass))]);
+        keys.extend(self.buffers_uploads(way, pass).then(|| ("buffer_uploads", true.into())));
         keys
+    }
+
+    fn buffers_uploads(&mut self, way: &Way<'a>, pass: &Directive) -> bool {
+        let written = way.scope.one("proxy_request_buffering").inspect(|it| self.ledger.converted(&it.origin));
+        let Some(off) = written.filter(|it| it.arg(0) == "off") else { return pass.name() == "proxy_pass" };
+        if way.scope.one("proxy_http_version").is_none_or(|version| version.arg(0) == "1.0") {
+            self.ledger
+                .differs(&off.origin, "a chunked body reaches the endpoint in chunks, where nginx with HTTP/1.0 buffers it all the same");
+        }
+        false
     }
 
     pub(super) fn sent_path(&mut self, way: &Way<'a>, pass: &Directive, uri: &str, has_variables: bool) -> Option<Keys> {

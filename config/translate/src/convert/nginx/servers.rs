@@ -10,8 +10,9 @@ use super::{
     values::Variables,
 };
 use crate::convert::{
-    ConvertError,
     order::{self, Rule},
+    paths::Paths,
+    toml_text::Table,
 };
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -37,7 +38,7 @@ struct Hosts {
 }
 
 impl<'a> Converter<'a> {
-    pub(super) fn servers(&mut self) -> Result<(), ConvertError> {
+    pub(super) fn servers(&mut self) {
         let directives = self.http.own().all("server").to_vec();
         let mut servers = Vec::new();
         let mut comments = Vec::new();
@@ -74,7 +75,14 @@ impl<'a> Converter<'a> {
                         rule.table.keys.insert(0, ("listen", json!(audience.listeners)));
                     }
                 }
-                let mut routes = order::routes(&rules, &audience.hosts)?;
+                let mut routes = order::routes(&rules, &audience.hosts).unwrap_or_else(|error| {
+                    self.ledger.close_always(&directives[index].origin, &format!("{}; {}", error.message, error.help));
+                    let table =
+                        Table { keys: vec![("listen", json!(audience.listeners))], closed: self.ledger.take_reasons(), ..Table::default() };
+                    let all =
+                        Rule { id: title.into(), hosts: Vec::new(), methods: Vec::new(), paths: Paths::prefix("/"), position: 0, table };
+                    audience.hosts.chunks(1).flat_map(|host| order::routes(std::slice::from_ref(&all), host).unwrap_or_default()).collect()
+                });
                 if let Some(first) = routes.first_mut() {
                     let hosts: Vec<&str> =
                         audience.hosts.iter().map(|host| if host.is_empty() { "any other host" } else { host }).collect();
@@ -85,7 +93,6 @@ impl<'a> Converter<'a> {
                 self.output.add_routes(routes);
             }
         }
-        Ok(())
     }
 
     /// Converts an nginx `server` block once for each listener and, if its directives read the host (`reads_host`), for each host.

@@ -3,6 +3,7 @@
 use super::{Converter, proxy::Destination, scope::Block, syntax::Directive, values, way::Way};
 use crate::convert::toml_text::{Keys, balance_by_hash, text};
 use serde_json::{Map, Value, json};
+use std::net::Ipv4Addr;
 
 impl<'a> Converter<'a> {
     /// Defines the shoal service for a `proxy_pass` and returns its name. `host` is the value for the service's `host` key. With `None`,
@@ -13,10 +14,17 @@ impl<'a> Converter<'a> {
             Some((directive, block)) => {
                 self.ledger.converted(&directive.origin);
                 self.ledger.reasons.extend(block.closed.iter().cloned());
-                self.upstream(way, block, destination)
+                self.upstream(block, destination)
             }
             None => vec![("endpoints", json!([text(&destination.endpoint())]))],
         };
+        let servers: Vec<_> =
+            upstream.iter().flat_map(|(_, block)| block.all("server")).copied().filter(|it| !it.has_arg("down")).collect();
+        let has_name = if upstream.is_some() { servers.iter().any(|it| is_name(it.arg(0))) } else { is_name(destination.authority) };
+        if has_name || servers.len() > 1 {
+            keys.extend(keys.iter().all(|(key, _)| *key != "balance").then(|| ("balance", "round_robin".into())));
+            keys.extend(self.failover(way, &servers, has_name));
+        }
         let host = host.unwrap_or_else(|| if upstream.is_some() { destination.authority.into() } else { "endpoint".into() });
         keys.extend((host != "keep").then(|| ("host", text(&host))));
         if destination.scheme == "https" {
@@ -51,7 +59,7 @@ impl<'a> Converter<'a> {
         self.output.define("service", name, keys)
     }
 
-    fn upstream(&mut self, way: &Way<'a>, block: &Block<'a>, destination: &Destination<'_>) -> Keys {
+    fn upstream(&mut self, block: &Block<'a>, destination: &Destination<'_>) -> Keys {
         let mut endpoints = Vec::new();
         for server in block.all("server").iter().filter(|server| !server.has_arg("down")) {
             self.ledger.converted(&server.origin);
@@ -64,12 +72,9 @@ impl<'a> Converter<'a> {
             }
             if server.parameter("max_conns").is_some() {
                 self.ledger.lost(&server.origin, "for `max_conns`, see `breaker.max_requests_per_endpoint`");
-            } else if server.parameter("max_fails").is_some() && block.all("server").len() > 1 {
-                self.ledger.differs(&server.origin, "`outlier` says when it is taken out");
             }
             endpoints.push(if endpoint.as_object().is_some_and(|it| it.len() == 1) { endpoint["url"].take() } else { endpoint });
         }
-        let has_several = endpoints.len() > 1;
         let mut keys: Keys = vec![("endpoints", endpoints.into())];
         let method = block
             .in_order
@@ -78,20 +83,25 @@ impl<'a> Converter<'a> {
             .inspect(|it| self.ledger.converted(&it.origin));
         let balance: Value = match method.map(|it| (it, it.name(), values::key(it.arg(0)))) {
             None => "round_robin".into(),
+            Some((random, "random", _)) if random.args.is_empty() => "round_robin".into(),
             Some((_, "least_conn" | "random", _)) => "least_requests".into(),
-            Some((_, "ip_hash", _)) => balance_by_hash("client_ip"),
+            Some((directive, "ip_hash", _)) => {
+                self.ledger.differs(&directive.origin, "the whole IPv4 address is hashed, and not only its first three numbers");
+                balance_by_hash("client_ip")
+            }
             Some((_, _, Some(key))) => balance_by_hash(&key),
             Some((hash, ..)) => {
                 self.ledger.lost(&hash.origin, "shoal cannot hash this key, so endpoints take turns");
                 "round_robin".into()
             }
         };
-        // One name may have several addresses, too.
-        keys.extend((has_several || method.is_some()).then_some(("balance", balance)));
-        let next = way.scope.one("proxy_next_upstream").inspect(|it| self.ledger.converted(&it.origin));
-        let statuses: Vec<u16> = next.iter().flat_map(|it| &it.args).filter_map(|word| word.strip_prefix("http_")?.parse().ok()).collect();
-        let retry = if next.is_some_and(|it| it.has_arg("off")) { json!({ "max": 0 }) } else { json!({ "statuses": statuses }) };
-        keys.extend(has_several.then_some(("retry", retry)));
+        keys.extend(method.map(|_| ("balance", balance)));
         keys
     }
+}
+
+/// Whether an address has a name in DNS, which may stand for several servers.
+fn is_name(address: &str) -> bool {
+    let host = address.split(':').next().unwrap_or(address);
+    !["unix", "localhost"].contains(&host) && !host.starts_with('[') && host.parse::<Ipv4Addr>().is_err()
 }

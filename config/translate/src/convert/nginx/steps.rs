@@ -18,7 +18,7 @@ use config::ColdSort as _;
 use serde_json::json;
 use std::{collections::BTreeMap, rc::Rc};
 
-const STEPS: [&str; 7] = ["if", "limit_except", "set", "set_escape_uri", "rewrite", "return", "break"];
+pub(super) const STEPS: [&str; 7] = ["if", "limit_except", "set", "set_escape_uri", "rewrite", "return", "break"];
 
 /// The maximum number of times that nginx conditions may split a set of requests. Each `if` that does not answer may double the number of
 /// routing rules.
@@ -67,9 +67,17 @@ impl<'a> Converter<'a> {
     /// methods, and adds the resulting routing rules.
     pub(super) fn run(&mut self, way: &Way<'a>, rules: &mut Vec<Rule>) {
         let has_steps = way.phase == Phase::Searching || way.location.modifier != Modifier::Server;
-        let steps = if has_steps { steps_of(way.location.scope.own()) } else { Vec::new() };
-        for methods in method_groups(&steps, &way.methods) {
-            self.follow(Way { methods, ..way.clone() }, &steps, rules);
+        let mut steps = if has_steps { steps_of(way.location.scope.own()) } else { Vec::new() };
+        let mut way = way.clone();
+        if has_steps && way.location.modifier == Modifier::Server {
+            way.deferred = self.defer(&mut steps, &way.location.scope);
+        }
+        self.follow_by_method(&way, &steps, rules);
+    }
+
+    pub(super) fn follow_by_method(&mut self, way: &Way<'a>, steps: &[&'a Directive], rules: &mut Vec<Rule>) {
+        for methods in method_groups(steps, &way.methods) {
+            self.follow(Way { methods, ..way.clone() }, steps, rules);
         }
     }
 
@@ -107,6 +115,9 @@ impl<'a> Converter<'a> {
                 }
             }
             self.take_notes(&mut way);
+        }
+        if let Some(location) = way.entering.take() {
+            return self.enter_location(&way, &location, rules);
         }
         if way.phase == Phase::Searching { self.search_location(&way, rules) } else { self.content(&way, rules) }
     }

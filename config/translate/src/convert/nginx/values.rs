@@ -1,6 +1,7 @@
 //! Parses nginx durations, sizes, and strings with variables.
 
 use super::syntax::Directive;
+use config::ANY_CASE;
 use regex::{Captures, Regex};
 use serde_json::{Value, json};
 use std::{
@@ -161,8 +162,8 @@ fn placeholder(variable: &str) -> Option<String> {
         _ => {
             return match variable.split_once('_')? {
                 ("http", name) => Some(format!("header.{}", name.replace('_', "-"))),
-                ("cookie", name) => Some(format!("cookie.{name}")),
-                ("arg", name) => Some(format!("query.{name}")),
+                ("cookie", name) => Some(format!("cookie.{ANY_CASE}{name}")),
+                ("arg", name) => Some(format!("query.{ANY_CASE}{name}")),
                 _ => None,
             };
         }

@@ -1,6 +1,7 @@
 //! A set of requests that take the same branches through an nginx `server` block, with the directives and variables in effect so far.
 
 use super::{
+    deferred::Computation,
     locations::Location,
     scope::Scope,
     syntax::Directive,
@@ -30,6 +31,10 @@ pub(super) struct Way<'a> {
     /// The path and query that nginx's `rewrite` has produced, with known variables substituted. A trailing `?` drops the caller's query.
     pub(super) target: Option<String>,
     pub(super) phase: Phase,
+    /// The server's steps that no location has needed yet.
+    pub(super) deferred: Vec<Rc<Computation<'a>>>,
+    /// The location for which such steps are running now.
+    pub(super) entering: Option<Rc<Location<'a>>>,
     pub(super) pass: Option<&'a Directive>,
     /// Whether the requests are within an nginx `if` or `limit_except` block that applies to them, which turns `try_files` off.
     pub(super) is_within_condition: bool,
@@ -69,6 +74,8 @@ impl<'a> Way<'a> {
             failed: Vec::new(),
             target: None,
             phase: Phase::Searching,
+            deferred: Vec::new(),
+            entering: None,
             pass: location.pass(),
             is_within_condition: false,
             redirects: 0,

@@ -20,8 +20,8 @@ const RESTRICTING: [&str; 14] = [
 
 /// The annotations that shoal does not need, or that ingress-nginx itself ignores. An entry that ends in `-` is a name prefix.
 #[rustfmt::skip]
-const NEEDLESS: [&str; 34] = [
-    "proxy-buffer-size", "proxy-buffering", "proxy-buffers-number", "proxy-busy-buffers-size", "proxy-request-buffering", "proxy-max-temp-file-size",
+const NEEDLESS: [&str; 33] = [
+    "proxy-buffer-size", "proxy-buffering", "proxy-buffers-number", "proxy-busy-buffers-size", "proxy-max-temp-file-size",
     "proxy-http-version", "proxy-send-timeout", "client-body-buffer-size", "enable-rewrite-log", "enable-websocket", "enable-underscores-in-headers",
     "listen-ports-ssl", "session-cookie-hash", "affinity-mode", "service-upstream", "preserve-trailing-slash", "http2-push-preload",
     "auth-cache-", "auth-keepalive", "auth-keepalive-", "proxy-ssl-server-name", "proxy-ssl-verify-depth",

@@ -2,6 +2,7 @@
 
 use super::{
     access::Access,
+    affinity::AffinityCookie,
     annotations::{Annotations, own_secret},
     errors::CustomErrors,
     path_routes::Placement,
@@ -9,7 +10,10 @@ use super::{
     snippets, values,
 };
 use crate::{
-    convert::nginx::ingress::LocationVariables,
+    convert::nginx::{
+        failover::{NO_REPEATED_POST, retried_statuses, retries_for},
+        ingress::LocationVariables,
+    },
     objects::{
         ObjectKey,
         backends::ServiceVariant,
@@ -21,7 +25,7 @@ use crate::{
         table::{Origin, Table},
     },
 };
-use config::{CertificateCheck, IngressSettings, documents::ObjectFiles};
+use config::{CertificateCheck, IngressSettings, RedirectEdit, documents::ObjectFiles};
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -41,6 +45,9 @@ pub(super) struct Behaviour {
     redirect: Option<(&'static str, u64, String)>,
     pub(super) errors: CustomErrors,
     hash_by: Option<String>,
+    pub(super) cookie: Option<AffinityCookie>,
+    /// `proxy-redirect-from` and `proxy-redirect-to`.
+    redirect_edit: [Option<String>; 2],
     pub(super) app_root: Option<String>,
     pub(super) wants_https: bool,
     pub(super) forces_https: bool,
@@ -78,6 +85,9 @@ impl Behaviour {
             rewrite: annotations.get("rewrite-target").map(String::from),
             variant: ServiceVariant::default(),
             hash_by: None,
+            cookie: AffinityCookie::read(annotations, cx),
+            redirect_edit: ["proxy-redirect-from", "proxy-redirect-to"]
+                .map(|name| annotations.get(name).filter(|it| !["off", "default"].contains(it)).map(String::from)),
             app_root: annotations.get("app-root").filter(|root| *root != "/").map(paths::literal),
             wants_https: annotations.switch("ssl-redirect").unwrap_or(true),
             forces_https: annotations.is_on("force-ssl-redirect"),
@@ -94,6 +104,14 @@ impl Behaviour {
             .collect();
         variant.label = ["ingress".to_string(), own.concat(), std::mem::take(&mut variant.label)].concat();
         variant.keys.set("deadlines", json!({ "connect": "5s", "first_byte": "60s", "idle": "60s" }));
+        // ingress-nginx takes all ready pods in turn, whatever they have answered, and tries three of them.
+        if !variant.keys.has("balance") {
+            variant.keys.set("balance", "round_robin");
+        }
+        variant.keys.set("outlier.enabled", false);
+        variant.keys.set("slow_start.window", "0s");
+        variant.keys.set("locality.zones", false);
+        variant.keys.set("retry", json!({ "max": 2, "statuses": [], "budget": "100%" }));
         behaviour.read_keys(annotations, cx);
         // The facts of the host have these.
         for name in ["use-regex", "server-alias", "canary", "from-to-www-redirect", "server-snippet", "configuration-snippet"] {
@@ -151,8 +169,10 @@ impl Behaviour {
 
     fn read_balance(&mut self, ingress: &ObjectKey, annotations: &Annotations<'_>, cx: &Context<'_>) {
         let keys = &mut self.variant.keys;
-        if annotations.get("load-balance") == Some("round_robin") {
-            keys.set("balance", "round_robin");
+        match annotations.get("load-balance") {
+            Some("round_robin") => keys.set("balance", "round_robin"),
+            Some("ewma") => keys.set("balance", "peak_ewma"),
+            _ => {}
         }
         if let Some(written) = annotations.get("upstream-hash-by") {
             let template = IngressPath::default().variables(ingress).template(written, &BTreeMap::new());
@@ -167,9 +187,9 @@ impl Behaviour {
             }
         }
         let name = annotations.get("session-cookie-name");
-        // The cookie is for all paths, is `Secure` over https, and is set anew when its pod has failed.
-        for name in ["session-cookie-path", "session-cookie-secure", "session-cookie-change-on-failure", "affinity-canary-behavior"] {
-            if annotations.get(name).is_some_and(|value| !["/", "true", "sticky"].contains(&value)) {
+        // The cookie is set anew when its pod has failed.
+        for name in ["session-cookie-change-on-failure", "affinity-canary-behavior"] {
+            if annotations.get(name).is_some_and(|value| !["true", "sticky"].contains(&value)) {
                 cx.note(Reason::NoEffect, format!("`{name}` has no effect"));
             }
         }
@@ -197,6 +217,20 @@ impl Behaviour {
         read("proxy-body-size", &|value, keys| values::set_body_size(value, keys));
         read("proxy-connect-timeout", &|value, keys| values::set_timeouts(&["connect"], value, keys));
         read("proxy-read-timeout", &|value, keys| values::set_timeouts(&["first_byte", "idle"], value, keys));
+        read("proxy-request-buffering", &|value, keys| values::set_buffering(value, keys));
+        read("proxy-next-upstream-tries", &|value, keys| value.parse().ok().map(|tries| keys.set("retry.max", retries_for(tries))));
+        read("proxy-next-upstream", &|value, keys| {
+            let (key, value) = if value == "off" {
+                ("retry.max", json!(0))
+            } else {
+                ("retry.statuses", json!(retried_statuses(value.split_whitespace())))
+            };
+            keys.set(key, value);
+            Some(())
+        });
+        if annotations.get("proxy-next-upstream").is_some_and(|value| value.contains("non_idempotent")) {
+            cx.note(Reason::Differs, NO_REPEATED_POST);
+        }
         read("enable-access-log", &|_, keys| annotations.switch("enable-access-log").map(|is_on| keys.set("access_log", is_on)));
         self.read_cors(annotations, cx);
     }
@@ -252,6 +286,24 @@ impl Behaviour {
     /// Returns the load balancing hash key from the `upstream-hash-by` annotation, for one Ingress path.
     pub(super) fn hash_by(&self, ingress: &ObjectKey, path: &IngressPath) -> Option<String> {
         path.variables(ingress).template(self.hash_by.as_ref()?, &BTreeMap::new()).ok()
+    }
+
+    /// Returns what to replace in the pods' redirects and its replacement, with placeholders for nginx's variables.
+    pub(super) fn redirect_edit(&self, ingress: &ObjectKey, path: &IngressPath, cx: &Context<'_>) -> Option<[String; 2]> {
+        let [Some(from), Some(to)] = &self.redirect_edit else { return None };
+        let (from, to) = (from.trim_matches(['"', '\'']), to.trim_matches(['"', '\'']));
+        let variables = path.variables(ingress);
+        let groups: BTreeMap<_, _> = (1..=9).map(|group| (group.to_string(), format!("${group}"))).collect();
+        let edit = if from.starts_with('~') {
+            let with_groups = |text: String| groups.values().fold(text, |text, group| text.replace(&format!("{{{group}}}"), group));
+            RedirectEdit::regex(from).and(Some(from.into())).zip(variables.template(to, &groups).ok().map(with_groups))
+        } else {
+            variables.template(from, &BTreeMap::new()).ok().zip(variables.template(to, &BTreeMap::new()).ok())
+        };
+        if edit.is_none() {
+            cx.note(Reason::NoEffect, "`proxy-redirect-from` and `-to` have no effect: shoal cannot read a variable or the expression");
+        }
+        edit.map(Into::into)
     }
 
     /// Returns the route keys for the annotations whose values may have nginx variables.

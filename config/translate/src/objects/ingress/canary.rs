@@ -63,7 +63,7 @@ impl Canary {
             }
         }
         if let Some(cookie) = annotations.get("canary-by-cookie") {
-            let with = |value: &str| json!({ "regex": format!("(?:.*; *)?{}={value}(?:;.*)?", escape(cookie)) });
+            let with = |value: &str| json!({ "regex": format!("(?:.*; *)?(?i:{})={value}(?:;.*)?", escape(cookie)) });
             choices.extend([
                 CanaryChoice { header: "cookie".into(), condition: with("never"), is_chosen: false },
                 CanaryChoice { header: "cookie".into(), condition: with("always"), is_chosen: true },

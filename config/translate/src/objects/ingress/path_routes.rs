@@ -85,9 +85,14 @@ impl IngressTranslation<'_, '_> {
         let mut route = self.route_with_defaults(placement, shared, path.is_challenge());
         route.extras.has_one_label_origins = behaviour.has_cors_of_nginx();
         route.extras.hash_by = behaviour.hash_by(self.key, path);
+        route.extras.cookie_attributes = behaviour.cookie.as_ref().map(|cookie| cookie.attributes(path));
+        route.extras.redirect_edit = behaviour.redirect_edit(self.key, path, self.cx);
+        if !behaviour.variant.is_h2 && !shared.has_default("buffer_uploads") && !shared.is_locked("buffer_uploads") {
+            route.table.set("buffer_uploads", true);
+        }
         behaviour.apply((self.key, path), placement, &mut route.table, &mut part, self.cx)?;
         if route.table.has("redirect") || route.table.has("respond") {
-            route.table.take(&["transparent", "deadlines"]);
+            route.table.take(&["transparent", "deadlines", "buffer_uploads", "retry"]);
             part.routes.push(route);
             return self.build_leniently(&mut part);
         }

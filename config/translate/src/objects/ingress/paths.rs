@@ -1,6 +1,6 @@
 //! Determines which requests an Ingress path matches, following how nginx chooses between the locations that ingress-nginx generates.
 
-use super::{FALLBACK_PRIORITY, hosts::hosts_of, snippets};
+use super::{FALLBACK_PRIORITY, annotations::Annotations, hosts::hosts_of, snippets};
 use crate::{
     convert::{
         expression::of_nginx,
@@ -43,6 +43,11 @@ impl IngressPath {
         if let Some(backend) = &ingress.spec.default_backend {
             let fallback = |host| Self { host, path: "/".into(), kind: PathType::Fallback, backend: backend.clone() };
             paths.extend(hosts_of(ingress).into_iter().map(fallback));
+        } else if answers_by_itself(ingress) {
+            // ingress-nginx applies the annotations to the location that a host has for all other paths.
+            let bare: Vec<_> =
+                hosts_of(ingress).into_iter().filter(|host| !host.is_empty() && paths.iter().all(|path| path.host != *host)).collect();
+            paths.extend(bare.into_iter().map(|host| Self { host, path: "/".into(), kind: PathType::Fallback, ..Self::default() }));
         }
         paths
     }
@@ -73,6 +78,19 @@ impl IngressPath {
             ("location_path", self.path.clone()),
         ])
     }
+}
+
+/// Whether an annotation may answer requests, so that a host needs no backend.
+fn answers_by_itself(ingress: &Ingress) -> bool {
+    let annotations = Annotations::of(ingress);
+    let signs = [
+        ("permanent-redirect", ""),
+        ("temporal-redirect", ""),
+        ("rewrite-target", "://"),
+        ("configuration-snippet", "return "),
+        ("configuration-snippet", "rewrite "),
+    ];
+    signs.into_iter().any(|(name, sign)| annotations.get(name).is_some_and(|value| value.contains(sign)))
 }
 
 #[derive(Clone, Default)]

@@ -62,3 +62,7 @@ pub(super) fn is_origin(text: &str) -> bool {
     let is_made_of = |text: &str, more: &str| !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || more.contains(it));
     is_made_of(scheme, "+-.") && is_made_of(host.strip_prefix("*.").unwrap_or(host), "-.:[]")
 }
+
+pub(in crate::objects) fn set_buffering(value: &str, keys: &mut Table) -> Option<()> {
+    ["on", "off"].contains(&value).then(|| keys.set("buffer_uploads", value == "on"))
+}

@@ -16,10 +16,10 @@ use std::collections::BTreeMap;
 
 /// Prefixes of the ConfigMap keys that tune nginx itself, or its logs and traces. No caller notices them.
 #[rustfmt::skip]
-const NEEDLESS: [&str; 45] = [
+const NEEDLESS: [&str; 44] = [
     "allow-snippet-annotations", "annotations-risk-level", "annotation-value-word-blocklist", "strict-validate-path-type", "worker-", "max-worker-",
     "log-format", "access-log", "error-log", "disable-access-log", "enable-syslog", "syslog-", "proxy-buffer", "proxy-busy-buffers", "proxy-send-timeout",
-    "proxy-request-buffering", "proxy-http-version", "proxy-max-temp", "proxy-headers-hash", "client-body-buffer-size", "keep-alive", "upstream-keepalive",
+    "proxy-http-version", "proxy-max-temp", "proxy-headers-hash", "client-body-buffer-size", "keep-alive", "upstream-keepalive",
     "server-tokens", "server-name-hash", "map-hash", "variables-hash", "reuse-port", "enable-multi-accept", "ssl-session", "ssl-buffer-size",
     "enable-opentelemetry", "enable-opentracing", "otel-", "otlp-", "opentelemetry-", "jaeger-", "zipkin-", "datadog-", "gzip-", "brotli-", "use-http2",
     "compute-full-forwarded-for", "generate-request-id", "lua-shared-dicts", "global-auth-cache",
@@ -130,6 +130,7 @@ fn read_defaults(data: &mut Data<'_>, defaults: &mut Table) {
     data.0.retain(|key, value| {
         let read = match *key {
             "proxy-body-size" => values::set_body_size(value, defaults),
+            "proxy-request-buffering" => values::set_buffering(value, defaults),
             "proxy-connect-timeout" => values::set_timeouts(&["connect"], value, defaults),
             "proxy-read-timeout" => values::set_timeouts(&["first_byte", "idle"], value, defaults),
             _ => None,

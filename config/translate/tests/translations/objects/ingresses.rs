@@ -267,3 +267,53 @@ fn a_tenant_cannot_publish_a_port_that_shoal_binds_and_keeps_the_other_ports_of_
         assert_eq!(site.served().services[0].endpoints.len(), endpoints, "port {port}");
     }
 }
+
+#[test]
+fn pods_are_balanced_and_uploads_buffered_as_in_ingress_nginx() {
+    let mut site = with_open_shop();
+    site.put(ingress("shop/files", &[("proxy-request-buffering", "off")], &[("shop.test/files", "Prefix", "api")]));
+    let [web, files] = ["http://shop.test/", "http://shop.test/files"].map(|target| site.route(target).expect("a route"));
+    assert!(web.buffers_uploads && !files.buffers_uploads);
+    let service = json!(web.services()[0]);
+    assert_eq!(json!([service["balance"], service["outlier"], service["retry"]["max"]]), json!(["round_robin", null, 2]));
+}
+
+#[test]
+fn an_affinity_cookie_is_for_the_path_of_its_service() {
+    for (path, more, expected) in [
+        ("/api/", ("use-regex", "false"), "Path=/api; HttpOnly"),
+        ("/api(/|$)(.*)", ("use-regex", "true"), "Path=/api; HttpOnly"),
+        ("/ap.*", ("use-regex", "true"), "Path=/; HttpOnly"),
+        ("/api", ("session-cookie-path", "/"), "Path=/; HttpOnly"),
+        ("/api", ("session-cookie-samesite", "None"), "Path=/api; HttpOnly; SameSite=None"),
+        ("/api", ("session-cookie-domain", "a; Path=/"), "Path=/api; HttpOnly"),
+    ] {
+        let mut site = Site::new();
+        site.put(ingress("shop/api", &[("affinity", "cookie"), more], &[(&format!("shop.test{path}"), "ImplementationSpecific", "api")]));
+        let route = site.route("http://shop.test/api/1").expect("a route");
+        assert_eq!(route.object_rules().and_then(|rules| rules.cookie_attributes.as_deref()), Some(expected));
+    }
+}
+
+#[test]
+fn redirects_of_pods_are_changed_by_a_prefix_or_an_expression() {
+    for (from, to, expected) in [
+        ("http://pod/", "$scheme://$host/app/", Some("{scheme}://{host}/app/login")),
+        ("~*^HTTP://[^/]+/(.*)", "https://$host/$1x", Some("https://{host}/loginx")),
+        ("http://other/", "/", None),
+    ] {
+        let mut site = Site::new();
+        site.put(ingress("shop/web", &[("proxy-redirect-from", from), ("proxy-redirect-to", to)], &[("shop.test/", "Prefix", "web")]));
+        let route = site.route("http://shop.test/").expect("a route");
+        let edit = route.object_rules().and_then(|rules| rules.redirect_edit.as_ref()).expect("an edit");
+        assert_eq!(edit.apply("http://pod/login", |template| Some(template.to_string())).as_deref(), expected);
+    }
+}
+
+#[test]
+fn a_host_without_paths_is_redirected() {
+    let (mut site, mut old) = (Site::new(), ingress("shop/old", &[("permanent-redirect", "https://shop.test/")], &[]));
+    old["spec"]["rules"] = json!([{ "host": "old.test" }]);
+    site.put(old);
+    site.check(&[("http://old.test/a", "redirect")]);
+}

@@ -21,6 +21,7 @@ pub mod events;
 pub mod examples;
 pub mod external_auth;
 pub mod fallbacks;
+pub mod files;
 pub mod keys;
 pub mod mirrors;
 pub mod names;

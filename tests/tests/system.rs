@@ -30,6 +30,7 @@ mod system {
     mod examples;
     mod external_auth;
     mod fallbacks;
+    mod files;
     mod frameworks;
     mod grpc;
     mod grpc_callers;

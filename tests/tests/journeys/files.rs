@@ -1,22 +1,12 @@
 //! Files from a folder.
 
-use shoal_tests::{Caller, Gateway, Origin, ask, get, in_front_of, request, wait::until};
+use shoal_tests::{
+    Caller, Gateway, Origin, ask, get, in_front_of, request,
+    setups::files::{route, site},
+    wait::until,
+};
 use std::{fs, os::unix::fs::symlink, path::Path};
 use tempfile::TempDir;
-
-/// A folder with `public` in it. Each file has its own name as its content.
-fn site(files: &[&str]) -> TempDir {
-    let top = tempfile::tempdir().expect("a folder");
-    for name in files {
-        let path = top.path().join("public").join(name);
-        fs::create_dir_all(path.parent().expect("a folder")).and_then(|()| fs::write(path, name)).expect("it can be written");
-    }
-    top
-}
-
-fn route(top: &Path, keys: &str) -> String {
-    format!("[[route]]\nmatch = '/app/**'\nrequest.strip_prefix = '/app'\nfiles.folder = {:?}\n{keys}\n", top.join("public"))
-}
 
 #[tokio::test]
 async fn a_path_gets_its_file_the_index_of_its_folder_or_the_fallback() {
@@ -132,30 +122,6 @@ async fn the_tag_of_a_file_follows_its_content_and_not_its_time() {
         let first = tag_of(1, length, 1 << 30).await;
         assert_ne!(tag_of(2, length, 1 << 30).await, first);
         assert_eq!(tag_of(1, length, 1).await, first);
-    }
-}
-
-#[tokio::test]
-async fn a_change_to_a_file_that_was_just_served_shows_at_once() {
-    let top = site(&["v1/edited", "v1/removed", "v1/moved/x", "v1/kept", "v2/kept"]);
-    let at = |name: &str| top.path().join("public").join(name);
-    symlink("v1", at("current")).expect("a link");
-    let made = fs::symlink_metadata(at("current")).and_then(|link| link.modified()).expect("a time");
-    let gateway = Gateway::start(&route(top.path(), "")).await;
-    until("the files are old enough to be remembered", || made.elapsed().is_ok_and(|age| age.as_millis() > 1_100)).await;
-    for name in ["v1/edited", "v1/removed", "v1/moved/x", "current/kept"].repeat(2) {
-        assert_eq!(get(gateway.main(), &format!("/app/{name}")).await.text(), name.replace("current", "v1"));
-    }
-    get(gateway.main(), "/app/new").await.refuses(404, "E4045");
-
-    fs::write(at("v1/edited"), "V1/EDITED").and(fs::write(at("new"), "new")).and(fs::remove_file(at("v1/removed"))).expect("changes");
-    fs::rename(at("v1/moved"), at("../outside")).and(symlink(at("../outside"), at("v1/moved"))).expect("a link");
-    fs::remove_file(at("current")).and(symlink("v2", at("current"))).expect("a link");
-    for (name, content) in [("v1/edited", "V1/EDITED"), ("new", "new"), ("current/kept", "v2/kept")] {
-        assert_eq!(get(gateway.main(), &format!("/app/{name}")).await.text(), content);
-    }
-    for name in ["v1/removed", "v1/moved/x"] {
-        get(gateway.main(), &format!("/app/{name}")).await.refuses(404, "E4045");
     }
 }
 

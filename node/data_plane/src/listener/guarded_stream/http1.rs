@@ -135,6 +135,8 @@ impl GuardedStream {
         file: BorrowedFd<'_>,
         part: Range<u64>,
     ) -> Poll<io::Result<usize>> {
+        // Closing with an unread empty line of the caller would reset the connection.
+        self.poll_caller_closed(cx)?;
         let sent = FileSocket::of(&mut self.io).ok_or(io::ErrorKind::Unsupported)?.poll_send(cx, file, part);
         self.note_write(&sent);
         sent

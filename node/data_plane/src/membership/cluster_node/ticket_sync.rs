@@ -27,7 +27,7 @@ impl ClusterNode {
                 let replies = join_all(untold.iter().map(|peer| self.peers.ask(&peer.node, ask.clone()))).await;
                 for (peer, reply) in untold.into_iter().zip(replies) {
                     // A peer with another keyring is asked again. An earlier release answers with 504, and is not.
-                    if reply.is_ok_and(|reply| reply.status != u32::from(http::StatusCode::NOT_FOUND.as_u16())) {
+                    if reply.is_ok_and(|reply| reply.status != 404) {
                         told.push(peer);
                     }
                 }

@@ -153,13 +153,20 @@ def computed_variable(site):
     return [site.ask(path, cookie)["told"] for path in ["/", "/?MODE=old"] for cookie in ["", "BETA=1"]]
 
 
+def captured_variable(site):
+    steps = "set $kind none; if ($cookie_Beta) { set $kind beta; } rewrite ^/old/(?<kind>[a-z]+)$ /new;"
+    site.serve("server {a};", "proxy_set_header X-Told $kind;", steps)
+    return [site.ask(path, cookie)["told"] for path in ["/", "/old/named"] for cookie in ["", "beta=1"]]
+
+
 def play(sequence, shoal):
     with contextlib.ExitStack() as stack:
         return sequence(Site(shoal, stack))
 
 
 def main():
-    sequences = [returning_browsers, errors_of_one_browser, added_endpoint, dead_endpoints, chunked_uploads, slow_upload, computed_variable]
+    sequences = [returning_browsers, errors_of_one_browser, added_endpoint, dead_endpoints, chunked_uploads, slow_upload]
+    sequences += [computed_variable, captured_variable]
     results = {sequence.__name__: (play(sequence, None), play(sequence, sys.argv[1])) for sequence in sequences}
     for name, (theirs, ours) in results.items():
         print(f"{name}: {theirs}" if theirs == ours else f"DIFFERENT {name}: nginx {theirs}, shoal {ours}")

@@ -125,6 +125,8 @@ struct Converter<'a> {
     maps: BTreeMap<String, &'a Directive>,
     /// The nginx variables that `set` or a similar directive assigns anywhere in the configuration.
     assigned: BTreeSet<String>,
+    /// The variables that a named group assigns anywhere in the configuration.
+    captured: BTreeSet<String>,
     /// A cache of translated regular expressions, by pattern and case-insensitivity. Each may be tried against many paths.
     expressions: BTreeMap<(String, bool), Rc<PathExpression>>,
     /// The nginx directives, such as `set_real_ip_from`, from which the node-wide trusted proxies are taken.
@@ -151,6 +153,7 @@ impl<'a> Converter<'a> {
             source,
             maps: BTreeMap::new(),
             assigned: values::assigned_variables(inside),
+            captured: deferred::captured_variables(inside),
             expressions: BTreeMap::new(),
             real_ip: Vec::new(),
             locations: Vec::new(),

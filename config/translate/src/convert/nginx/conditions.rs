@@ -214,7 +214,7 @@ impl<'a> Converter<'a> {
                 (true, "cookie".into())
             }
             ("arg", parameter) if !guards => {
-                self.ledger.differs(&step.origin, "the parameter's value is decoded");
+                self.ledger.differs(&step.origin, "the parameter's name and value are decoded, and any of several values matches");
                 (false, format!("{ANY_CASE}{parameter}"))
             }
             _ => return None,

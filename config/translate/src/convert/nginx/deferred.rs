@@ -30,6 +30,13 @@ fn only_sets(step: &Directive) -> bool {
     is_set(step) || step.name() == "if" && step.block.iter().all(is_set) && !step.args.iter().any(|arg| arg.contains("(?"))
 }
 
+/// Returns the names of all named groups. A `set` that has waited would overwrite what such a group has captured meanwhile.
+pub(super) fn captured_variables(directives: &[Directive]) -> Names {
+    let texts = directives.iter().flat_map(|directive| directive.args.iter().map(String::as_str).chain([directive.name()]));
+    let groups = texts.flat_map(|text| text.split("(?").skip(1)).filter_map(|group| group.split(['<', '>', '\'']).nth(1));
+    groups.map(str::to_ascii_lowercase).chain(directives.iter().flat_map(|directive| captured_variables(&directive.block))).collect()
+}
+
 impl<'a> Converter<'a> {
     /// Takes out of a server's `steps` those that can wait.
     pub(super) fn defer(&self, steps: &mut Vec<&'a Directive>, server: &Scope<'a>) -> Vec<Rc<Computation<'a>>> {
@@ -40,7 +47,7 @@ impl<'a> Converter<'a> {
         for step in steps.iter() {
             let (variables, others): (Names, Names) = self.mentioned([*step]).into_iter().partition(|name| self.assigned.contains(name));
             let is_fixed = |name: &String| {
-                ["http", "cookie_", "request_", "remote_", "server_", "host", "scheme"].iter().any(|it| name.starts_with(it))
+                ["http", "cookie_", "request_method", "remote_", "server_", "host", "scheme"].iter().any(|it| name.starts_with(it))
             };
             let mut joined = Computation { steps: vec![step], reads_target: !others.iter().all(is_fixed), variables: variables.clone() };
             for other in all.extract_if(.., |other| !other.variables.is_disjoint(&variables)) {
@@ -60,6 +67,7 @@ impl<'a> Converter<'a> {
         all.retain(|it| {
             it.steps.iter().any(|step| step.name() == "if")
                 && it.steps.iter().all(is_plain)
+                && it.variables.is_disjoint(&self.captured)
                 && !(it.reads_target && first_rewrite.is_some())
         });
         if !all.is_empty() {

@@ -1,6 +1,6 @@
 //! Uploads that are received in full before the endpoint gets them.
 
-use shoal_tests::{Caller, Gateway, Origin, ask, get, in_front_of, request, wait::eventually};
+use shoal_tests::{Caller, Gateway, Origin, ask, in_front_of, request, wait::eventually};
 use std::path::Path;
 
 const CHUNKED: &str = "POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n";
@@ -8,6 +8,10 @@ const END: &str = "0\r\n\r\n";
 
 fn chunk(text: &str) -> String {
     if text.is_empty() { String::new() } else { format!("{:x}\r\n{text}\r\n", text.len()) }
+}
+
+fn with_length(body: &str) -> String {
+    request("POST /", &[&format!("content-length: {}", body.len())], body)
 }
 
 fn numbers(length: usize) -> String {
@@ -20,7 +24,7 @@ async fn start(origin: &Origin, folder: &Path, keys: &str) -> Gateway {
 }
 
 async fn has_metric(gateway: &Gateway, line: &str) -> bool {
-    get(gateway.admin(), "/metrics").await.text().contains(line)
+    ask(gateway.admin(), "GET /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n").await.text().contains(line)
 }
 
 #[tokio::test(start_paused = true)]
@@ -44,14 +48,14 @@ async fn an_unfinished_upload_holds_no_endpoint_and_its_space_only_until_its_cal
     let (mut slow, large) = (Caller::connect(gateway.main()).await, numbers(390 << 10));
     slow.send([CHUNKED, &chunk(&numbers(100_000))].concat()).await;
     eventually("a file has a part of it", async || !is_empty().await).await;
-    ask(gateway.main(), request("POST /", &[], &large)).await.refuses(503, "E5314");
+    ask(gateway.main(), with_length(&large)).await.refuses(503, "E5314");
     ask(gateway.main(), [CHUNKED, &chunk(&large), END].concat()).await.refuses(503, "E5314");
-    ask(gateway.main(), request("POST /", &[], &numbers(401 << 10))).await.refuses(413, "E4130");
+    ask(gateway.main(), with_length(&numbers(401 << 10))).await.refuses(413, "E4130");
     assert_eq!((origin.connections(), folder.path().read_dir().expect("a folder").count()), (0, 0));
     eventually("it is a problem", async || has_metric(&gateway, "uploads_refused").await).await;
     drop(slow);
     eventually("the space is free", is_empty).await;
-    assert_eq!(ask(gateway.main(), request("POST /", &[], &large)).await.status, 200);
+    assert_eq!(ask(gateway.main(), with_length(&large)).await.status, 200);
 }
 
 #[tokio::test(start_paused = true)]

@@ -69,8 +69,10 @@ impl Operator {
     async fn served_in_a_pause(&mut self, team: usize, slot: usize, who: Who) -> u32 {
         let mut served = 0;
         for _ in 0..CALLS_IN_A_PAUSE {
+            // A slow route must not thin out its callers.
+            let pause = sleep(PAUSE / CALLS_IN_A_PAUSE);
             served += u32::from(is_served(Call { who, ..Call::aimed(self.some_node(), team, slot) }).await);
-            sleep(PAUSE / CALLS_IN_A_PAUSE).await;
+            pause.await;
         }
         served
     }
@@ -87,7 +89,10 @@ impl Operator {
         self.ledger.lock().fixed_status = Some(200);
         for (team, slot) in (0..TEAMS.len()).flat_map(|team| (0..SLOTS.len()).map(move |slot| (team, slot))) {
             for node in &self.machines.running {
-                is_served(Call::aimed(*node, team, slot)).await;
+                // Each method may be an operation of its own, and some routes take only writes.
+                for method in [Method::GET, Method::PUT, Method::POST] {
+                    is_served(Call { method, ..Call::aimed(*node, team, slot) }).await;
+                }
             }
         }
         let mut left = Vec::new();

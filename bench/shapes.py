@@ -26,7 +26,7 @@ import peers
 PORTS = {"nginx": 29210, "haproxy": 29220, "shoal": 29230}
 ROUNDS = 5
 STREAMS = 3000
-SHOAL = os.path.abspath(peers.shoal_binary())  # type: ignore[no-untyped-call]
+SHOAL = os.path.abspath(peers.shoal_binary())
 
 
 class Shape(NamedTuple):
@@ -178,7 +178,8 @@ def nginx(name: str, text: str) -> list[str]:
         http {{ access_log off; keepalive_requests 10000000; client_max_body_size 0; sendfile on; default_type application/json;
         root {here}/www; ssl_protocols TLSv1.3; ssl_certificate {here}/cert; ssl_certificate_key {here}/key; {text} }}"""
     current = peers.HOME / "conda/sbin/nginx"
-    return [os.environ.get("NGINX", str(current)), "-c", write(name, whole)]
+    # That of conda-forge looks for the group `nobody`, although a single process keeps its user.
+    return [os.environ.get("NGINX", str(current)), "-e", "stderr", "-g", "user daemon daemon;", "-c", write(name, whole)]
 
 
 def proxy(name: str) -> contextlib.AbstractContextManager[int]:

@@ -77,11 +77,12 @@ pub enum SharedKind {
     Host,
 }
 
-/// An identity that the node has because of where it runs: in Azure or in Kubernetes.
+/// An identity that the node has: in Azure, in Kubernetes, or as the authority over the cluster's clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NodeIdentity {
     Azure,
     Kubernetes,
+    Clients,
 }
 
 /// A resource of the node that a configuration names, such as a file or an environment variable.
@@ -181,6 +182,7 @@ impl Allowances {
         let (what, word) = match identity {
             NodeIdentity::Azure => ("identity in Azure", "azure"),
             NodeIdentity::Kubernetes => ("account in Kubernetes", "kubernetes"),
+            NodeIdentity::Clients => ("authority over clients", "clients"),
         };
         Err(self.missing(document, format!("use the node's {what}"), "identities", word))
     }

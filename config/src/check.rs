@@ -37,6 +37,7 @@ mod matcher;
 mod node;
 mod node_identity;
 mod node_sections;
+mod oauth;
 mod object_part;
 mod object_settings;
 mod operations;
@@ -147,6 +148,8 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         known.queues.report_unused(r);
         known.processors.report_unused(r);
         auth::check_plans(&routes, &known, r);
+        oauth::warn_of_unknown_sources(&known, r);
+        oauth::warn_of_shared_names(&routes, &known, r);
         auth::check_certificate_listeners(&routes, &known, r);
         let mut limits = known.limits.all.iter().filter_map(|limit| limit.value.as_ref());
         // A document that is checked alone does not know the `[cache]` of the nodes.

@@ -2,6 +2,7 @@
 //!
 //! The other crates work with these types. `gateway_config` puts them together.
 
+mod account;
 mod acme;
 mod admin;
 mod api;
@@ -36,6 +37,7 @@ mod telemetry;
 mod tokens;
 mod webhook;
 
+pub use account::*;
 pub use acme::*;
 pub use admin::*;
 pub use api::*;

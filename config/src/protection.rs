@@ -4,8 +4,8 @@
 //! a node cannot serve.
 
 use crate::{
-    AccessRules, AuthProvider, AuthRule, BodyOperation, BodyOperations, Expression, LimitMode, NetworkRules, ProcessorConfig,
-    ProcessorFailure, ProcessorWithRoute, RequiredValues, Route, RouteAction, RouteOperations, RouteRules,
+    AccessRules, AccountPolicy, AuthProvider, AuthRule, BodyOperation, BodyOperations, Expression, LimitMode, NetworkRules,
+    ProcessorConfig, ProcessorFailure, ProcessorWithRoute, RequiredValues, Route, RouteAction, RouteOperations, RouteRules,
 };
 use std::{collections::HashSet, sync::Arc};
 
@@ -24,6 +24,7 @@ pub struct Protection<'r> {
     /// The definitions of the route's external processors. If they are not given, comparisons treat processors with the same name as equal.
     definitions: &'r [ProcessorWithRoute],
     refuses_all: bool,
+    account: Option<&'r AccountPolicy>,
     operations: OperationList<'r>,
     /// For an operation that the body chooses: the rules of its route, which hold as well.
     of_route: Option<&'r BodyOperation>,
@@ -57,6 +58,8 @@ pub enum Guard {
     Processors,
     /// The route refuses operations that it does not list, or has rules for some.
     Operations,
+    /// The bounds of the keys that callers create for themselves.
+    Account,
 }
 
 impl Route {
@@ -154,6 +157,7 @@ impl Route {
             processors,
             definitions: &[],
             refuses_all,
+            account: self.account().map(|account| &**account),
         }
     }
 }
@@ -178,6 +182,7 @@ impl<'r> Protection<'r> {
             processors: &[],
             definitions: &[],
             refuses_all: false,
+            account: None,
             operations: OperationList::Any,
             of_route: None,
         }
@@ -195,8 +200,8 @@ impl<'r> Protection<'r> {
     /// Returns the kinds of access restriction by which `other` may refuse a request that `self` admits. A restriction that cannot be
     /// compared is included.
     pub fn lacks_of(self, other: Self) -> impl Iterator<Item = Guard> {
-        use Guard::{Allow, Claims, Conditions, Credentials, Deny, Operations, Processors, Providers, Refusal, Roles, Scopes};
-        let all = [Refusal, Credentials, Providers, Scopes, Roles, Claims, Allow, Deny, Conditions, Processors, Operations];
+        use Guard::{Account, Allow, Claims, Conditions, Credentials, Deny, Operations, Processors, Providers, Refusal, Roles, Scopes};
+        let all = [Refusal, Credentials, Providers, Scopes, Roles, Claims, Allow, Deny, Conditions, Processors, Operations, Account];
         let is_kept = move |guard| other.stages().all(|wanted| self.stages().any(|own| own.keeps(guard, wanted)));
         all.into_iter().filter(move |guard| !self.refuses_all && !is_kept(*guard))
     }
@@ -216,6 +221,7 @@ impl<'r> Protection<'r> {
         let is_within = |own: &[ipnet::IpNet], all: &[ipnet::IpNet]| own.iter().all(|own| all.iter().any(|network| network.contains(own)));
         match guard {
             Guard::Operations => self.operations.is_within(other.operations),
+            Guard::Account => self.account.zip(other.account).is_none_or(|(own, other)| own.is_within(other)),
             Guard::Refusal => !other.refuses_all,
             Guard::Credentials => {
                 let is_for_exempt = !self.networks.allow.is_empty() && is_within(&self.networks.allow, exempt);
@@ -350,6 +356,7 @@ impl Guard {
             Self::Conditions => "require",
             Self::Processors => "process",
             Self::Operations => "operations",
+            Self::Account => "account",
         }
     }
 }

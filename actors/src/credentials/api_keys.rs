@@ -51,7 +51,10 @@ use std::{
     net::IpAddr,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, RwLock,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
+        atomic::{
+            AtomicBool, AtomicU32, AtomicU64,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -73,6 +76,8 @@ pub struct ApiKeyRegistry {
     shards: OnceLock<Shards<ApiKeyShard>>,
     /// The clients, by the ids of their records.
     clients: Mutex<BTreeMap<RecordId, Arc<Client>>>,
+    /// Grows after each change of a client.
+    clients_version: AtomicU64,
     /// The secrets with which API keys are hashed. New keys are made with the first one.
     peppers: ArcSwap<Vec<Pepper>>,
     /// The keys of an old pepper that were used, with their hashes under the active one.
@@ -145,6 +150,7 @@ impl Default for ApiKeyRegistry {
         Self {
             shards: OnceLock::new(),
             clients: Mutex::default(),
+            clients_version: AtomicU64::new(0),
             peppers: ArcSwap::default(),
             moved: Mutex::default(),
             moves_imported: AtomicBool::new(false),
@@ -348,6 +354,11 @@ impl ApiKeyRegistry {
         let keys: Option<ClientKeys> = if ended { None } else { from_json(record.content(CLIENT_KEYS_GROUP)) };
         let keys = keys.and_then(|content| Some((KeySet::parse_any(content.public.as_bytes()).ok()?, content.scopes)));
         client.set_assertion_keys(keys.map(|(keys, scopes)| AssertionKeys { keys, scopes }));
+        self.clients_version.fetch_add(1, SeqCst);
+    }
+
+    pub(super) fn clients_version(&self) -> u64 {
+        self.clients_version.load(SeqCst)
     }
 
     /// The client with this name, unless it was revoked, and the id of its record.

@@ -25,6 +25,8 @@ pub struct ShownCertificate {
 pub enum CertificateRefusal {
     /// The certificate has expired since the handshake: connections and resumed sessions can outlast it.
     Expired,
+    /// The listener has got a revocation list with the certificate since the handshake.
+    Revoked,
     /// The provider allows none of the certificate's names of this kind, which are listed.
     Name(CertificateNameKind, Vec<Arc<str>>),
 }
@@ -71,6 +73,7 @@ impl CertificateRefusal {
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Expired => "expired",
+            Self::Revoked => "revoked",
             Self::Name(..) => "wrong_name",
         }
     }
@@ -78,6 +81,7 @@ impl CertificateRefusal {
     pub fn caller_text(&self) -> &'static str {
         match self {
             Self::Expired => "the client certificate has expired",
+            Self::Revoked => "the client certificate was revoked",
             Self::Name(..) => "the client certificate has no name that is accepted here",
         }
     }

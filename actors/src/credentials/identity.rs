@@ -12,12 +12,12 @@ use crate::credentials::{
     session::SessionHandle,
 };
 use arc_swap::ArcSwapOption;
-use config::{AccessRules, CertificateField, Secret};
+use config::{AccessRules, CertificateField, ClientNames, ProviderName, Secret};
 use http::{HeaderName, HeaderValue};
 use std::{
     fmt,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{
             AtomicBool,
             Ordering::{Acquire, Relaxed, Release},
@@ -53,6 +53,17 @@ pub struct Identity {
     pub(super) known_claims: Option<Box<[u32]>>,
     /// The credential's own plan, which takes precedence over the client's.
     plan: Option<Arc<str>>,
+    pub(super) linked: Mutex<Option<LinkedIdentity>>,
+}
+
+/// What `clients` of a provider has made of an identity, at one version of the clients' records.
+#[derive(Debug)]
+pub(super) struct LinkedIdentity {
+    pub(super) provider: ProviderName,
+    pub(super) names: ClientNames,
+    pub(super) version: u64,
+    /// `None` if the identity stays as it is.
+    pub(super) identity: Option<Arc<Identity>>,
 }
 
 /// The fields of a client certificate as strings for template placeholders, in the order of [`CertificateField::ALL`]. A field that the
@@ -145,6 +156,7 @@ impl Identity {
             session: None,
             known_claims: None,
             plan,
+            linked: Mutex::default(),
         };
         let lines = identity.header_fields().map(|(name, value)| [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
         identity.h1_fields = lines.collect::<Vec<_>>().concat().into();
@@ -163,6 +175,26 @@ impl Identity {
 
     pub(super) fn of_session(self, session: Arc<SessionHandle>, known: Vec<u32>) -> Self {
         Self { session: Some(session), known_claims: Some(known.into()), ..self }
+    }
+
+    pub(super) fn renamed(&self, client: Arc<Client>, credential: Credential) -> Self {
+        Self {
+            roles: self.roles.clone(),
+            claims: self.claims.clone(),
+            certificate: self.certificate.clone(),
+            session: self.session.clone(),
+            known_claims: self.known_claims.clone(),
+            ..Self::new(client, credential, self.scopes.clone(), self.plan.clone())
+        }
+    }
+
+    /// Returns the names by which an operator may mean this caller.
+    pub fn names(&self) -> Vec<Arc<str>> {
+        let claimed = ["client_id", "azp", "sub", "username", "email", "preferred_username"]
+            .into_iter()
+            .filter_map(|name| self.claims.text(name))
+            .map(Arc::from);
+        [self.client.name.clone(), self.credential.id().into()].into_iter().chain(claimed).collect()
     }
 
     pub fn with_certificate(self, certificate: Option<Arc<CertificateTexts>>) -> Self {

@@ -2,7 +2,11 @@
 
 pub(super) mod signing_key;
 
-use crate::credentials::{jwt::KeySet, record_content::from_json};
+use crate::credentials::{
+    forgotten::{ForgetOrder, ForgottenAnswers},
+    jwt::KeySet,
+    record_content::from_json,
+};
 use arc_swap::ArcSwap;
 use cluster::{
     lock,
@@ -37,6 +41,7 @@ pub struct IssuedTokens {
     revoked: Mutex<HashMap<RecordId, u64>>,
     /// A counter that grows whenever a signing key or a revocation is applied.
     version: AtomicU64,
+    pub forgotten: ForgottenAnswers,
 }
 
 impl IssuedTokens {
@@ -56,6 +61,9 @@ impl IssuedTokens {
             RecordKind::REVOKED_TOKEN => {
                 let at = seconds(record.stamp().wall_time());
                 self.revoked().insert(record.id, at);
+                if let Some(order) = from_json::<ForgetOrder>(record.content(1)) {
+                    self.forgotten.add(order.forget);
+                }
                 self.forget_revoked(at, 2 * REVOKED_MAX);
             }
             _ => return,

@@ -4,6 +4,7 @@
 //! with the key set that verified it, so a new key set starts with an empty cache. The node fetches the keys; [`key_refresh`] decides when.
 
 mod claim_checks;
+pub mod introspection;
 pub mod key_refresh;
 #[cfg(test)]
 mod tests;

@@ -57,14 +57,14 @@ pub(super) fn policy(
     let at = route.cache.at;
     let matched = &route.r#match.as_ref()?.parsed;
     let has_only_files = route.files.is_some() && route.service.is_none() && route.split.is_none() && route.api.is_none();
-    let useless =
-        if route.redirect.is_some() || route.respond.is_some() || has_only_files || route.enqueue.is_some() && route.service.is_none() {
-            Some(("`cache` has no effect on a route without a service", "remove it"))
-        } else if !matched.methods.is_empty() && !matched.methods.contains(&Method::GET) {
-            Some(("only responses to GET are stored, which this route does not take", "remove it; a write purges its path without it"))
-        } else {
-            None
-        };
+    let answers_itself = route.redirect.is_some() || route.respond.is_some() || route.account.is_some();
+    let useless = if answers_itself || has_only_files || route.enqueue.is_some() && route.service.is_none() {
+        Some(("`cache` has no effect on a route without a service", "remove it"))
+    } else if !matched.methods.is_empty() && !matched.methods.contains(&Method::GET) {
+        Some(("only responses to GET are stored, which this route does not take", "remove it; a write purges its path without it"))
+    } else {
+        None
+    };
     if let Some((message, help)) = useless {
         // `[defaults]` is meant for the routes that can use it.
         if route.meta.is_written("cache") {

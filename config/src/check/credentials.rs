@@ -2,8 +2,8 @@
 
 use super::header_edits;
 use crate::{
-    AZURE_METADATA_SERVICE, ManagedIdentity, OAuthClient, Secret, SecretPlace, TokenParameter, UpstreamCredentials, WorkloadEnvironment,
-    WorkloadIdentity,
+    AZURE_METADATA_SERVICE, ClientAssertion, ClientRegistration, ManagedIdentity, OAuthClient, Secret, SecretPlace, TokenExchange,
+    TokenParameter, UpstreamCredentials, WorkloadEnvironment, WorkloadIdentity,
     file::{
         ConfigReader,
         credentials::{CredentialsKind, CredentialsTable, HttpUrl},
@@ -11,7 +11,7 @@ use crate::{
     problem::codes,
     source_text::{Span, Spanned},
 };
-use CredentialsKind::{Basic, Bearer, Header, ManagedIdentity as Managed, OAuth2, WorkloadIdentity as Workload};
+use CredentialsKind::{Basic, Bearer, Exchange, Header, ManagedIdentity as Managed, OAuth2, OnBehalfOf, WorkloadIdentity as Workload};
 use http::HeaderValue;
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,7 +19,17 @@ const ENTRA_ID: &str = "https://login.microsoftonline.com";
 /// Where Azure's webhook for Kubernetes mounts the token of a pod before its version 1.6.
 pub(super) const TOKEN_FILE: &str = "/var/run/secrets/azure/tokens/azure-identity-token";
 
+/// Checks the credentials of something that the node uses on its own, such as Redis.
 pub(super) fn credentials(table: &Spanned<CredentialsTable>, r: &mut ConfigReader<'_>) -> Option<UpstreamCredentials> {
+    if let Some(kind) = table.r#type.as_ref().filter(|kind| matches!(kind.value, Exchange | OnBehalfOf)) {
+        let problem = r.problems.error(codes::CONTRADICTION, kind.at, "there is no caller here whose token could be exchanged");
+        problem.help("write type = \"oauth2\"");
+        return None;
+    }
+    of_service(table, r)
+}
+
+pub(super) fn of_service(table: &Spanned<CredentialsTable>, r: &mut ConfigReader<'_>) -> Option<UpstreamCredentials> {
     let kind = table.r#type.as_ref()?;
     check_keys(table, kind, r);
     let text = |text: &Spanned<crate::file::reference::ExternalText>| Arc::clone(&text.value.text);
@@ -37,6 +47,7 @@ pub(super) fn credentials(table: &Spanned<CredentialsTable>, r: &mut ConfigReade
             parameters: parameters(table, r),
             ca: ca(),
         }),
+        Exchange | OnBehalfOf => UpstreamCredentials::Exchange(Arc::new(exchange(table, kind.value == OnBehalfOf, r)?)),
         Managed => UpstreamCredentials::AzureManagedIdentity(ManagedIdentity {
             resource: Arc::clone(&table.resource.as_ref()?.value),
             client_id: table.client_id.as_ref().map(text),
@@ -69,6 +80,40 @@ pub(super) fn credentials(table: &Spanned<CredentialsTable>, r: &mut ConfigReade
             name: header_edits::editable(table.name.as_ref()?, r)?,
             value: header_value("value", table.value.value.as_ref(), r)?,
         },
+    })
+}
+
+fn exchange(table: &Spanned<CredentialsTable>, is_on_behalf_of: bool, r: &mut ConfigReader<'_>) -> Option<TokenExchange> {
+    let client_assertion = match (&table.client_secret, &table.client_certificate, &table.client_key, &table.token_file) {
+        (Some(_), None, None, None) => None,
+        (None, Some(cert), key, None) => {
+            Some(ClientAssertion::Certificate { cert: cert.0.clone(), key: key.as_ref().unwrap_or(cert).0.clone() })
+        }
+        (None, None, None, Some(file)) => Some(ClientAssertion::WorkloadIdentity { token_file: file.value.0.clone() }),
+        _ if !table.meta.is_valid() => return None,
+        _ => {
+            let message = "an exchange needs exactly one of `client_secret`, `client_certificate` and `token_file`";
+            r.problems.error(codes::EXCLUSIVE_KEYS, table.at, message).help("write the one that is registered at the issuer");
+            return None;
+        }
+    };
+    let scope = table.scopes.as_ref().map(|scopes| scopes.0.iter().map(|scope| &*scope.value).collect::<Vec<_>>().join(" ").into());
+    let text = |text: &Option<Spanned<Arc<str>>>| text.as_ref().map(|text| text.value.clone());
+    let named = [("scope", scope), ("audience", text(&table.audience)), ("resource", text(&table.resource))];
+    let mut parameters = parameters(table, r);
+    parameters.extend(named.into_iter().filter_map(|(name, value)| Some((name.into(), TokenParameter::Plain(value?)))));
+    Some(TokenExchange {
+        is_on_behalf_of,
+        token_url: table.token_url.as_ref()?.value.0.clone(),
+        client: ClientRegistration {
+            client_id: table.client_id.as_ref()?.text.clone(),
+            client_secret: table.client_secret.as_ref().map(|secret| secret.value.clone()),
+            client_assertion,
+            secret_in: table.secret_in.map(|place| place.value),
+        },
+        from: table.from.iter().flat_map(|names| &names.0).map(|name| name.value.clone()).collect(),
+        parameters,
+        ca: table.ca.as_ref().map(|file| file.value.0.clone()),
     })
 }
 
@@ -140,23 +185,28 @@ pub(super) fn header_value(key: &str, secret: Option<&Spanned<Secret>>, r: &mut 
 fn check_keys(table: &Spanned<CredentialsTable>, kind: &Spanned<CredentialsKind>, r: &mut ConfigReader<'_>) {
     type Kinds = &'static [CredentialsKind];
     const NONE: Kinds = &[];
+    const EXCHANGES: Kinds = &[Exchange, OnBehalfOf];
+    const OAUTH: Kinds = &[OAuth2, Exchange, OnBehalfOf];
     let is_readable = !r.texts.is_damaged(table.at);
     // Each key with the types that require it, and those that take it.
-    let keys: [(&str, Option<Span>, Kinds, Kinds); 19] = [
-        ("token_url", table.token_url.as_ref().map(|it| it.at), &[OAuth2], NONE),
-        ("client_id", table.client_id.as_ref().map(|it| it.at), &[OAuth2, Workload], &[Managed]),
-        ("client_secret", table.client_secret.as_ref().map(|it| it.at), &[OAuth2], NONE),
-        ("secret_in", table.secret_in.map(|it| it.at), NONE, &[OAuth2]),
-        ("scopes", table.scopes.as_ref().map(|it| it.at), &[Workload], &[OAuth2]),
-        ("audience", table.audience.as_ref().map(|it| it.at), NONE, &[OAuth2]),
-        ("resource", table.resource.as_ref().map(|it| it.at), &[Managed], &[OAuth2]),
-        ("parameters", table.parameters.as_ref().map(|it| it.at), NONE, &[OAuth2]),
+    let keys: [(&str, Option<Span>, Kinds, Kinds); 22] = [
+        ("token_url", table.token_url.as_ref().map(|it| it.at), OAUTH, NONE),
+        ("client_id", table.client_id.as_ref().map(|it| it.at), &[OAuth2, Workload, Exchange, OnBehalfOf], &[Managed]),
+        ("client_secret", table.client_secret.as_ref().map(|it| it.at), &[OAuth2], EXCHANGES),
+        ("client_certificate", table.client_certificate.as_ref().map(|it| it.at), NONE, EXCHANGES),
+        ("client_key", table.client_key.as_ref().map(|it| it.at), NONE, EXCHANGES),
+        ("from", table.from.as_ref().map(|it| it.at), NONE, EXCHANGES),
+        ("secret_in", table.secret_in.map(|it| it.at), NONE, OAUTH),
+        ("scopes", table.scopes.as_ref().map(|it| it.at), &[Workload, OnBehalfOf], OAUTH),
+        ("audience", table.audience.as_ref().map(|it| it.at), NONE, &[OAuth2, Exchange]),
+        ("resource", table.resource.as_ref().map(|it| it.at), &[Managed], &[OAuth2, Exchange]),
+        ("parameters", table.parameters.as_ref().map(|it| it.at), NONE, OAUTH),
         ("endpoint", table.endpoint.as_ref().map(|it| it.at), NONE, &[Managed]),
         ("identity_header", table.identity_header.as_ref().map(|it| it.at), NONE, &[Managed]),
         ("tenant", table.tenant.as_ref().map(|it| it.at), &[Workload], NONE),
         ("authority", table.authority.as_ref().map(|it| it.at), NONE, &[Workload]),
-        ("token_file", table.token_file.as_ref().map(|it| it.at), NONE, &[Workload]),
-        ("ca", table.ca.as_ref().map(|it| it.at), NONE, &[OAuth2, Workload]),
+        ("token_file", table.token_file.as_ref().map(|it| it.at), NONE, &[Workload, Exchange, OnBehalfOf]),
+        ("ca", table.ca.as_ref().map(|it| it.at), NONE, &[OAuth2, Workload, Exchange, OnBehalfOf]),
         ("user", table.user.as_ref().map(|it| it.at), &[Basic], NONE),
         ("password", table.password.as_ref().map(|it| it.at), &[Basic], NONE),
         ("token", table.token.as_ref().map(|it| it.at), &[Bearer], NONE),

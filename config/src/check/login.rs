@@ -5,8 +5,8 @@ use super::{
     provider::{claim_names, path, required, tenants, url},
 };
 use crate::{
-    ClaimNames, ClientAssertion, DONE_PLACEHOLDER, EntraPolicy, LoginPolicy, LogoutPolicy, SESSION_MAX, TokenAlgorithm, TokenIssuer,
-    TokenKeySource, TokenPolicy,
+    ClaimNames, ClientAssertion, ClientRegistration, DONE_PLACEHOLDER, EntraPolicy, LoginPolicy, LogoutPolicy, SESSION_MAX, TokenAlgorithm,
+    TokenIssuer, TokenKeySource, TokenPolicy,
     allowances::NodeIdentity,
     entra_tenant,
     file::{ConfigReader, auth::ProviderTable, credentials::HttpUrl},
@@ -17,11 +17,11 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// The keys of an `oidc` provider that no other type of provider has, and `issuer`.
+/// The keys of an `oidc` provider, without those for verifying tokens.
 #[rustfmt::skip]
 pub(super) const KEYS: &[&str] = &[
     "issuer", "discovery", "client_id", "client_secret", "client_certificate", "client_key", "workload_identity", "scopes", "parameters",
-    "session", "path", "userinfo", "id_token_hint", "logout_url", "logout_parameters", "after_logout",
+    "session", "path", "userinfo", "id_token_hint", "logout_url", "logout_parameters", "after_logout", "secret_in", "clients",
 ];
 
 const OKTA_DOMAINS: [&str; 3] = [".okta.com", ".oktapreview.com", ".okta-emea.com"];
@@ -36,7 +36,7 @@ const OWN_PARAMETERS: [&str; 11] = [
 pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<LoginPolicy> {
     let issuer = required(table.issuer.as_ref(), "issuer", "its address, as in https://login.example.com", table, r);
     let issuer = issuer.and_then(|written| issuer_address(written, table, r));
-    let client_id = required(table.client_id.as_ref(), "client_id", "the id that the issuer has given to this application", table, r);
+    let client = client(table, r);
     if table.session.value > SESSION_MAX {
         let problem = r.problems.error(codes::OUT_OF_RANGE, table.session.at, "a session lasts at most 24h");
         problem.help("the next login needs no password while the issuer's own session lasts");
@@ -57,13 +57,12 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
             scopes.push(scope.into());
         }
     }
-    let client_assertion = client_assertion(table, r);
     let discovery = table.discovery.as_ref().and_then(|written| url(written, r));
     let key_set = table.jwks.as_ref().and_then(|written| url(written, r));
     let issuer = issuer?;
     let logout = logout(&issuer, table, r);
     let accepted = accepted_issuers(&issuer, table, r)?;
-    let client_id = client_id?.value.clone();
+    let client = client?;
     let names = claim_names(table);
     let tokens = TokenPolicy {
         keys: match (key_set, &discovery) {
@@ -72,7 +71,7 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
             (None, None) => TokenKeySource::Discovery(issuer.clone()),
         },
         issuer: accepted,
-        audiences: vec![client_id.clone()],
+        audiences: vec![client.client_id.clone()],
         algorithms: {
             use TokenAlgorithm::{EdDsa, Es256, Es384, Ps256, Ps384, Ps512, Rs256, Rs384, Rs512};
             vec![Rs256, Rs384, Rs512, Ps256, Ps384, Ps512, Es256, Es384, EdDsa]
@@ -89,9 +88,7 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
     Some(LoginPolicy {
         asks_userinfo: table.userinfo.as_ref().map_or(entra_tenant(&issuer).is_none(), |written| written.value),
         issuer,
-        client_id,
-        client_secret: table.client_secret.as_ref().map(|secret| secret.value.clone()),
-        client_assertion,
+        client,
         discovery,
         logout,
         scopes,
@@ -130,6 +127,16 @@ fn accepted_issuers(issuer: &Arc<str>, table: &ProviderTable, r: &mut ConfigRead
             None
         }
     }
+}
+
+pub(super) fn client(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<ClientRegistration> {
+    let client_id = required(table.client_id.as_ref(), "client_id", "the id that the issuer has given to this application", table, r);
+    Some(ClientRegistration {
+        client_assertion: client_assertion(table, r),
+        client_id: client_id?.value.clone(),
+        client_secret: table.client_secret.as_ref().map(|secret| secret.value.clone()),
+        secret_in: table.secret_in.map(|place| place.value),
+    })
 }
 
 fn client_assertion(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<ClientAssertion> {

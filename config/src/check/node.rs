@@ -167,6 +167,13 @@ fn tls(table: &TlsTable, at: Span, r: &mut ConfigReader<'_>) -> Option<ListenerT
         let problem = r.problems.error(codes::MISSING_KEY, at, "callers' certificates need `client_ca` to be checked against");
         problem.help("add client_ca = \"/path/to/authorities.pem\"");
     }
+    if let Some(lists) = table.client_crl.as_ref()
+        && client_auth == ClientAuth::None
+        && table.meta.has_valid(&["client_ca"])
+    {
+        let problem = r.problems.error(codes::MISSING_KEY, lists.at, "`client_crl` revokes client certificates, and none is asked for");
+        problem.help("add `client_ca`, or remove `client_crl`");
+    }
     let complete = r.problems.errors() == errors && !(certificates.is_empty() && acme.is_empty());
     complete.then(|| ListenerTls {
         certificates,
@@ -176,6 +183,7 @@ fn tls(table: &TlsTable, at: Span, r: &mut ConfigReader<'_>) -> Option<ListenerT
         version_min: table.min.value,
         client_auth,
         client_ca: table.client_ca.as_ref().map(|file| file.value.0.clone()),
+        client_crl: table.client_crl.as_ref().map(|file| file.value.0.clone()),
         by_host: None,
     })
 }

@@ -72,6 +72,10 @@ fn rule(table: &Spanned<OperatorTable>, providers: &mut Definitions<AuthProvider
         let message = format!("operators authenticate with tokens, and the provider `{}` does not accept any", auth.value);
         r.problems.error(codes::CONTRADICTION, auth.at, message).help("name one of type `jwt` or `entra`");
     }
+    if provider.introspection().is_some() {
+        let problem = r.problems.error(codes::CONTRADICTION, auth.at, "the admin API has to work while an issuer is down, so it asks none");
+        problem.help("name a provider of type `jwt` or `entra`");
+    }
     if matches!(&provider.method, AuthMethod::Token(policy) if policy.keys == TokenKeySource::Cluster) {
         // A client-admin chooses the scopes and roles in these tokens, and must not make operators.
         let problem = r.problems.error(codes::CONTRADICTION, auth.at, "tokens from `/auth` are for routes, not for the admin API");

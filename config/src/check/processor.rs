@@ -96,6 +96,7 @@ pub(super) fn with_routes(known: &mut ConfigDefinitions, r: &mut ConfigReader<'_
     let mut all = Vec::new();
     for ProcessorDefinition { config, service: name } in known.processors.all.iter().filter_map(|definition| definition.value.as_deref()) {
         let Some(Some(service)) = known.services.resolve(name, codes::UNKNOWN_SERVICE, r) else { continue };
+        super::oauth::check_without_caller(&service, "the call of a processor", name.at, r);
         let is_plain = service.endpoints.iter().any(|endpoint| !endpoint.tls) || service.pods.iter().any(|pods| !pods.tls);
         let is_h1 = service.protocol == EndpointProtocol::H1 || service.protocol == EndpointProtocol::Auto && is_plain;
         // A check without the node's variables has made up the scheme.

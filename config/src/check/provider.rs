@@ -1,9 +1,13 @@
 //! Checks `[auth.NAME]`.
 
+mod keys;
+
 use super::{auth::NONE, header_edits::editable, login, place, webhook};
 use crate::{
-    AuthMethod, AuthProvider, CertificateNameKind, CertificatePolicy, ClaimNames, ColdCollect as _, EntraPolicy, ExternalAuthPolicy,
-    ExternalAuthProtocol, LOGIN_COOKIE_PREFIX, ProviderName, TokenAlgorithm, TokenIssuer, TokenKeySource, TokenPolicy,
+    AuthMethod, AuthProvider, CertificateNameKind, CertificatePolicy, ClaimNames, ClientNames, ColdCollect as _, DecisionCache,
+    EntraPolicy, ExternalAuthPolicy, ExternalAuthProtocol, IntrospectionPolicy, LOGIN_COOKIE_PREFIX, ProviderName, TokenAlgorithm,
+    TokenIssuer, TokenKeySource, TokenPolicy,
+    allowances::NodeIdentity,
     file::{
         ConfigReader,
         auth::ProviderTable,
@@ -12,19 +16,17 @@ use crate::{
     },
     pattern::lookalikes,
     problem::codes,
-    source_text::{Span, Spanned},
+    source_text::Spanned,
 };
 use http::{HeaderName, Uri, header::AUTHORIZATION};
-use std::{path::PathBuf, sync::Arc};
+use keys::check_keys;
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 /// The shortest secret that is not weaker than the hash of `HS256` (RFC 7518, section 3.2).
 const SECRET_MIN: usize = 32;
 
 /// The `issuer` whose tokens the cluster signs itself.
 const CLUSTER: &str = "cluster";
-
-/// Keys that providers of all types have.
-const COMMON: [&str; 3] = ["type", "plan", "mode"];
 
 pub(super) fn provider(name: &Arc<str>, table: Spanned<ProviderTable>, r: &mut ConfigReader<'_>) -> Option<AuthProvider> {
     let at = table.at;
@@ -42,6 +44,10 @@ pub(super) fn provider(name: &Arc<str>, table: Spanned<ProviderTable>, r: &mut C
     let errors = r.problems.errors();
     check_keys(&table, kind, r);
     check_places(&table, r);
+    if let Some(clients) = table.clients.filter(|clients| clients.value == ClientNames::Records) {
+        // Its issuer can act as any client.
+        r.permit_identity(NodeIdentity::Clients, clients.at);
+    }
     let method = match kind {
         ProviderKind::ApiKey => {
             // In a cluster, the other nodes keep the keys.
@@ -60,6 +66,7 @@ pub(super) fn provider(name: &Arc<str>, table: Spanned<ProviderTable>, r: &mut C
         }
         ProviderKind::Jwt => token_policy(&table, jwt_issuer, r).map(|policy| AuthMethod::Token(Arc::new(policy))),
         ProviderKind::Entra => token_policy(&table, entra_issuer, r).map(|policy| AuthMethod::Token(Arc::new(policy))),
+        ProviderKind::Introspection => token_policy(&table, asked_issuer, r).map(|policy| AuthMethod::Token(Arc::new(policy))),
         ProviderKind::Basic => required(table.file.as_ref(), "file", "a file in the format of `htpasswd`", &table, r)
             .map(|file| AuthMethod::Basic { file: file.0.clone(), realm: realm(&table, r) }),
         ProviderKind::External => external_policy(&table, r).map(|policy| AuthMethod::External(Arc::new(policy))),
@@ -93,6 +100,7 @@ pub(super) fn provider(name: &Arc<str>, table: Spanned<ProviderTable>, r: &mut C
         mode: table.mode.value,
         stale_ok: table.stale_ok.value.0,
         forwards_key: method.is_api_key() && table.forward.value,
+        clients: table.clients.map(|clients| clients.value),
         method,
         place: place(at, r),
     })
@@ -123,114 +131,6 @@ fn check_places(table: &ProviderTable, r: &mut ConfigReader<'_>) {
     if let Some(cookie) = table.cookie.as_ref().filter(|cookie| !is_name(cookie)) {
         let problem = r.problems.error(codes::BAD_TEXT, cookie.at, format!("`{}` is not a cookie name", cookie.value));
         problem.help("write the name alone, such as session");
-    }
-}
-
-/// Reports keys of an `[auth.NAME]` table that belong to another type of provider: they would be ignored, although the operator relies on
-/// them.
-fn check_keys(table: &ProviderTable, kind: ProviderKind, r: &mut ConfigReader<'_>) {
-    const TOKEN: &[&str] = &[
-        "header",
-        "query",
-        "cookie",
-        "jwks",
-        "audiences",
-        "leeway",
-        "forward",
-        "client_claim",
-        "scopes_claim",
-        "roles_claim",
-        "plan_claim",
-        "ca",
-    ];
-    let (word, groups): (_, [&[&str]; 2]) = match kind {
-        ProviderKind::ApiKey => ("api_key", [&["header", "query", "cookie", "stale_ok", "forward"], &[]]),
-        ProviderKind::Mtls => ("mtls", [&["client_name", "names"], &[]]),
-        ProviderKind::Jwt => {
-            ("jwt", [TOKEN, &["issuer", "public_key", "secret", "secret_encoding", "algorithms", "audience_claim", "require_exp"]])
-        }
-        ProviderKind::Entra => ("entra", [TOKEN, &["tenants", "cloud"]]),
-        ProviderKind::Webhook => ("webhook", [&["sender", "secret", "secret_encoding", "tolerance", "header"], &[]]),
-        ProviderKind::Oidc => {
-            let of_tokens = &["stale_ok", "leeway", "forward", "client_claim", "roles_claim", "plan_claim", "ca", "jwks", "tenants"];
-            ("oidc", [login::KEYS, of_tokens])
-        }
-        ProviderKind::Basic => ("basic", [&["file", "realm"], &[]]),
-        ProviderKind::External => (
-            "external",
-            [
-                &["url", "protocol", "timeout", "request_headers", "endpoint_headers", "token", "ca"],
-                &["renamed_headers", "login", "login_for"],
-            ],
-        ),
-    };
-    fn at<T>(value: &Option<Spanned<T>>) -> Option<Span> {
-        value.as_ref().map(|value| value.at)
-    }
-    let with_default = |key: &str, at: Span| table.meta.is_written(key).then_some(at);
-    let written = [
-        ("header", at(&table.header)),
-        ("query", at(&table.query)),
-        ("cookie", at(&table.cookie)),
-        ("stale_ok", with_default("stale_ok", table.stale_ok.at)),
-        ("issuer", at(&table.issuer)),
-        ("jwks", at(&table.jwks)),
-        ("public_key", at(&table.public_key)),
-        ("secret", at(&table.secret)),
-        ("secret_encoding", with_default("secret_encoding", table.secret_encoding.at)),
-        ("audiences", at(&table.audiences)),
-        ("algorithms", at(&table.algorithms)),
-        ("leeway", with_default("leeway", table.leeway.at)),
-        ("require_exp", with_default("require_exp", table.require_exp.at)),
-        ("forward", with_default("forward", table.forward.at)),
-        ("tenants", at(&table.tenants)),
-        ("cloud", with_default("cloud", table.cloud.at)),
-        ("client_claim", at(&table.client_claim)),
-        ("scopes_claim", at(&table.scopes_claim)),
-        ("roles_claim", at(&table.roles_claim)),
-        ("plan_claim", at(&table.plan_claim)),
-        ("audience_claim", at(&table.audience_claim)),
-        ("file", at(&table.file)),
-        ("realm", at(&table.realm)),
-        ("url", at(&table.url)),
-        ("protocol", with_default("protocol", table.protocol.at)),
-        ("timeout", with_default("timeout", table.timeout.at)),
-        ("request_headers", with_default("request_headers", table.request_headers.at)),
-        ("endpoint_headers", with_default("endpoint_headers", table.endpoint_headers.at)),
-        ("renamed_headers", with_default("renamed_headers", table.renamed_headers.at)),
-        ("login", at(&table.login)),
-        ("login_for", with_default("login_for", table.login_for.at)),
-        ("token", at(&table.token)),
-        ("sender", at(&table.sender)),
-        ("tolerance", with_default("tolerance", table.tolerance.at)),
-        ("client_name", with_default("client_name", table.client_name.at)),
-        ("names", at(&table.names)),
-        ("client_id", at(&table.client_id)),
-        ("client_secret", at(&table.client_secret)),
-        ("client_certificate", at(&table.client_certificate)),
-        ("client_key", at(&table.client_key)),
-        ("workload_identity", with_default("workload_identity", table.workload_identity.at)),
-        ("discovery", at(&table.discovery)),
-        ("id_token_hint", at(&table.id_token_hint)),
-        ("logout_url", at(&table.logout_url)),
-        ("logout_parameters", with_default("logout_parameters", table.logout_parameters.at)),
-        ("after_logout", at(&table.after_logout)),
-        ("scopes", with_default("scopes", table.scopes.at)),
-        ("parameters", with_default("parameters", table.parameters.at)),
-        ("session", with_default("session", table.session.at)),
-        ("path", with_default("path", table.path.at)),
-        ("userinfo", at(&table.userinfo)),
-        ("ca", at(&table.ca)),
-    ];
-    let known = || COMMON.iter().chain(groups.into_iter().flatten()).copied();
-    for (key, at) in written {
-        if let Some(at) = at
-            && !known().any(|known| known == key)
-        {
-            let message = format!("`{key}` has no meaning for a provider of type `{word}`");
-            let keys = known().collect::<Vec<_>>().join(", ");
-            r.problems.error(codes::OTHER_PROVIDER_TYPE, at, message).help(format!("its keys are {keys}"));
-        }
     }
 }
 
@@ -303,6 +203,11 @@ fn jwt_issuer(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<(TokenI
             problem.help("remove this").also(issuer.at);
             return None;
         }
+        if let Some(clients) = &table.clients {
+            let problem =
+                r.problems.error(codes::CONTRADICTION, clients.at, "the cluster's own tokens always follow their client's record");
+            problem.help("remove `clients`");
+        }
         return Some((TokenIssuer::Any, TokenKeySource::Cluster));
     }
     let exact = table.issuer.as_ref().map_or(TokenIssuer::Any, |issuer| TokenIssuer::Exact(issuer.value.clone()));
@@ -324,6 +229,30 @@ fn jwt_issuer(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<(TokenI
         return None;
     }
     url(issuer, r).map(|address| (exact, TokenKeySource::Discovery(address)))
+}
+
+fn asked_issuer(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<(TokenIssuer, TokenKeySource)> {
+    let client = login::client(table, r);
+    let cache = answer_cache(table, false, r).map_or(Duration::from_secs(30), |cache| cache.ttl);
+    let issuer = required(table.issuer.as_ref(), "issuer", "its address, as in https://login.example.com", table, r)?;
+    let address = url(table.url.as_ref().unwrap_or(issuer), r)?;
+    let policy = IntrospectionPolicy {
+        issuer: issuer.value.clone(),
+        url: table.url.is_some().then_some(address),
+        client: client?,
+        cache,
+        timeout: if table.meta.is_written("timeout") { table.timeout.value } else { Duration::from_secs(5) },
+    };
+    Some((TokenIssuer::Exact(issuer.value.clone()), TokenKeySource::Introspection(Arc::new(policy))))
+}
+
+fn answer_cache(table: &ProviderTable, takes_without: bool, r: &mut ConfigReader<'_>) -> Option<DecisionCache> {
+    let cache = table.cache.as_ref()?;
+    if !takes_without && !cache.0.without.is_empty() {
+        let problem = r.problems.error(codes::CONTRADICTION, cache.at, "`without` is for the type `external` with the protocol `http`");
+        problem.help("write the time alone, as in cache = \"5s\"");
+    }
+    Some(cache.0.clone())
 }
 
 /// Returns the Entra ID tenant ids that a provider accepts, in lower case. The list is empty for all organisations.
@@ -358,7 +287,7 @@ fn entra_issuer(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<(Toke
 /// its own audience.
 fn audiences(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Vec<Arc<str>>> {
     // A secret or a single key is usually shared with this gateway alone, and Kong's tokens have no audience.
-    let is_of_cluster = table.issuer.as_ref().is_some_and(|issuer| *issuer.value == *CLUSTER);
+    let is_of_cluster = table.issuer.as_ref().is_some_and(|issuer| *issuer.value == *CLUSTER) && table.url.is_none();
     let is_own_key = table.secret.is_some() || table.public_key.is_some() || is_of_cluster;
     let Some(written) = table.audiences.as_ref() else {
         if !is_own_key {
@@ -454,6 +383,7 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
         login_for_all: table.login_for.0,
         token: table.token.as_ref().map(|token| token.value.clone()),
         ca: path(table.ca.as_ref()),
+        cache: answer_cache(table, protocol == ExternalAuthProtocol::Http, r),
     })
 }
 

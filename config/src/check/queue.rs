@@ -221,6 +221,9 @@ pub(super) fn with_routes(known: &mut ConfigDefinitions, r: &mut ConfigReader<'_
             QueueService::Named(name) => (known.services.resolve(name, codes::UNKNOWN_SERVICE, r).flatten(), None),
             QueueService::Unserved(service) => (Some(Arc::clone(service)), Some(Arc::clone(service))),
         };
+        if let (Some(service), QueueService::Named(name)) = (&service, &queue.service) {
+            super::oauth::check_without_caller(service, "a delivery from a queue", name.at, r);
+        }
         let route = service.map(|service| Arc::new(delivery_route(&queue.config, service, r)));
         queues.extend(route.map(|route| QueueWithRoute { config: Arc::clone(&queue.config), route, unserved }));
     }

@@ -21,7 +21,7 @@ use super::{
     header_edits::{computed_value, header_edits, kept_headers, value_template},
     limit,
     matcher::matcher,
-    operations,
+    oauth, operations,
     overlap::RouteDraft,
     place, processor, queue, service, transparency,
 };
@@ -124,7 +124,7 @@ fn route(
     let rules = RouteRules { fallbacks: fallbacks::read(&table.fallback, path, known, r), is_mcp: table.mcp.value, ..rules };
     let deadlines = table.deadlines.as_ref().and_then(|written| deadlines(written, &services, r));
     let retry = table.retry.as_ref().and_then(|written| retry(written, &services, r));
-    if matches!(action, Some(RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files)) {
+    if matches!(action, Some(RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files | RouteAction::Account(_))) {
         for (key, at) in [("deadlines", table.deadlines.as_ref().map(|it| it.at)), ("retry", table.retry.as_ref().map(|it| it.at))] {
             if let Some(at) = at {
                 let problem = r.problems.warning(codes::NO_EFFECT, at, format!("`{key}` has no effect on a route without a service"));
@@ -223,6 +223,7 @@ fn route(
         }
         operations::by_body::add(base, table, known, r);
         fallbacks::check(base, inputs_at, r);
+        oauth::check_route(base, inputs_at, known, r);
         passed_secrets::warn(base, table, inputs_at, r);
         operations::warn_of_unreached_documents(base, inputs_at, r);
         if base.inner_routes().next().is_some() {
@@ -248,7 +249,7 @@ fn action(
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,
 ) -> Option<RouteAction> {
-    const KEYS: [&str; 7] = ["service", "split", "api", "enqueue", "files", "redirect", "respond"];
+    const KEYS: [&str; 8] = ["service", "split", "api", "enqueue", "files", "redirect", "respond", "account"];
     let places = [
         table.service.as_ref().map(|it| it.at),
         table.split.as_ref().map(|it| it.at),
@@ -257,6 +258,7 @@ fn action(
         if table.service.is_none() && table.split.is_none() && table.api.is_none() { table.files.as_ref().map(|it| it.at) } else { None },
         table.redirect.as_ref().map(|it| it.at),
         table.respond.as_ref().map(|it| it.at),
+        table.account.as_ref().map(|it| it.at),
     ];
     let mut present = places.iter().zip(KEYS).filter_map(|(at, key)| at.map(|at| (key, at)));
     let first = present.next();
@@ -304,6 +306,9 @@ fn action(
     }
     if let Some(table) = &table.redirect {
         return redirect(table, path, r).map(Box::new).map(RouteAction::Redirect);
+    }
+    if let Some(table) = &table.account {
+        return oauth::account(table, path?, r).map(Arc::new).map(RouteAction::Account);
     }
     if table.files.is_some() {
         return Some(RouteAction::Files);

@@ -45,7 +45,7 @@ pub(super) fn service(name: &Arc<str>, table: Spanned<ServiceTable>, r: &mut Con
         None => Some(EndpointTls::default()),
     };
     let grpc = table.grpc.as_ref().map(|grpc| grpc::grpc(grpc, &table, r));
-    let credentials = table.credentials.as_ref().and_then(|table| credentials::credentials(table, r));
+    let credentials = table.credentials.as_ref().and_then(|table| credentials::of_service(table, r));
     let retry = retry(&table.retry);
     check_backoff(&retry, table.retry.backoff_min.at, table.retry.meta.has_valid(&["backoff_min", "backoff_max"]), r);
     let pool = pool(&table.pool, r);

@@ -27,7 +27,8 @@ section! {
         /// `["https://shop.vault.azure.net/secrets/orders-*"]`.
         key_vault: OneOrMany<VaultPattern> = [],
         /// Identities of the node that configuration documents may use. `azure`: its managed identity and workload identity, for
-        /// `credentials`. `kubernetes`: its service account, for `k8s://` endpoints.
+        /// `credentials`. `kubernetes`: its service account, for `k8s://` endpoints. `clients`: its authority over clients, for
+        /// `account`, which issues keys with any scope, and for `clients = "records"`.
         identities: OneOrMany<NodeIdentity> = [],
         /// Restricted addresses that configuration documents may connect to, each an address with or without a port, or a network.
         /// Restricted are link-local addresses, cloud metadata services, and addresses with the port of this node's admin API or cluster

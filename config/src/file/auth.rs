@@ -2,7 +2,7 @@
 
 use super::{
     choice::{EndpointHeadersRule, PagesOrAll},
-    quantity::{DurationOrZero, duration_schema},
+    quantity::{BoundedInt, DurationOrZero, duration_schema},
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     reference::{InputFile, PublicFile},
     section::section,
@@ -10,8 +10,8 @@ use super::{
     value_schema::ValueSchema,
 };
 use crate::{
-    AuthRule, CertificateNameKind, EntraCloud, ExternalAuthProtocol, LimitMode, RequiredValues, Secret, TokenAlgorithm, WebhookSender,
-    pattern::lookalikes, problem::codes,
+    AuthRule, CertificateNameKind, ClientNames, DecisionCache, EntraCloud, ExternalAuthProtocol, LimitMode, RequestDetail, RequiredValues,
+    Secret, SecretPlace, TokenAlgorithm, WebhookSender, pattern::lookalikes, problem::codes,
 };
 use ipnet::IpNet;
 use std::{sync::Arc, time::Duration};
@@ -23,7 +23,8 @@ section! {
         /// Authentication method. `api_key`: a key from `shoal keys create` or `shoal keys import`. `jwt`: a signed JSON Web Token.
         /// `entra`: a Microsoft Entra ID token. `basic`: user name and password. `external`: an external service authorizes each request.
         /// `webhook`: a signature of the body. `mtls`: the client certificate that the listener has verified. `oidc`: an OpenID Connect
-        /// [login for browsers](login.md).
+        /// [login for browsers](login.md). `introspection`: a token about which [its issuer is asked](oauth.md#accept-opaque-tokens); it also
+        /// takes the keys for `entra`, except `jwks`, `tenants` and `cloud`.
         r#type: ProviderKind = required,
         /// Request header that contains the credential; in `authorization`, it must follow `Bearer `. Default: `x-api-key` for `api_key`,
         /// the sender's signature header for `webhook`, otherwise `authorization`. Endpoints receive `x-shoal-client`, `x-shoal-key` and
@@ -40,6 +41,13 @@ section! {
         plan: SharedStr,
         /// Whether authentication is enforced. `shadow` admits requests without a valid credential and only counts them.
         mode: LimitMode = "enforce",
+        /// For tokens, logins and certificates: how callers relate to [clients](clients.md). `records`: the client of the same name gives
+        /// its plan and attributes, and can be disabled or revoked. `separate`: callers are named `PROVIDER:NAME`. If unset, equal names
+        /// share limits, usage and bans, and nothing else.
+        clients: ClientNames,
+        /// For `introspection`: how long the issuer's answer about a token is used; default `30s`. For `external`: how long an acceptance
+        /// holds for equal requests; by default, the service is asked each time. At most `1h`.
+        cache: AnswerCacheChoice,
         /// For `api_key`: how long a node that is cut off from another region, or from half of its own, still accepts keys, which may have
         /// been revoked there.
         /// For `oidc`: how long a session stays valid after its token has expired, while the token cannot be refreshed. After that time,
@@ -47,7 +55,7 @@ section! {
         stale_ok: DurationOrForever = "forever",
         /// For `jwt`: the issuer, as it appears in the `iss` claim. Unless `jwks`, `public_key` or `secret` is set, the signing keys are
         /// found through its OpenID configuration. `"cluster"` accepts the tokens that this cluster issues; see `[tokens]`. For `oidc`: the
-        /// issuer at which users sign in.
+        /// issuer at which users sign in. For `introspection`: the issuer that is asked.
         issuer: SharedStr,
         /// For `jwt` and `entra`: URL or file of the issuer's key set (JWKS). For `oidc`: URL of the key set, overriding the one that the
         /// issuer publishes.
@@ -89,19 +97,22 @@ section! {
         roles_claim: SharedStr,
         /// Token claim that contains the caller's plan, which selects the limits that apply.
         plan_claim: SharedStr,
-        /// For `jwt`: claim that is compared with `audiences`. Default: `aud`. Amazon Cognito access tokens have only `client_id`.
+        /// For `jwt` and `introspection`: claim that is compared with `audiences`. Default: `aud`. Amazon Cognito access tokens have only
+        /// `client_id`.
         audience_claim: SharedStr,
         /// For `basic`: file with user names and password hashes, in `htpasswd` format.
         file: InputFile,
         /// For `basic`: realm in the authentication challenge, under which browsers remember the password. Default: `shoal`.
         realm: SharedStr,
-        /// For `external`: URL of the authorization service, such as `"http://127.0.0.1:4180/oauth2/auth"`.
+        /// For `external`: URL of the authorization service, such as `"http://127.0.0.1:4180/oauth2/auth"`. For `introspection`: URL of the
+        /// introspection endpoint, overriding the one that the issuer publishes.
         url: SharedStr,
         /// For `external`: protocol of the authorization service. `http` sends a request without a body, as nginx's `auth_request` and
         /// Traefik's `forwardAuth` do; `grpc` and `envoy_http` are the two forms of Envoy's `ext_authz`; `opa` is the REST API of Open
         /// Policy Agent.
         protocol: ExternalAuthProtocol = "http",
-        /// For `external`: timeout for the authorization service's response. When it expires, the caller gets 503.
+        /// For `external`: timeout for the authorization service's response. When it expires, the caller gets 503. For `introspection`: the
+        /// same for the issuer, with the default `5s`.
         timeout: Duration = "250ms",
         /// For `external`: request headers that are sent to the authorization service. If empty, all are sent.
         request_headers: SpannedList<SharedStr> = [],
@@ -131,15 +142,18 @@ section! {
         client_name: CertificateNameKind = "cn",
         /// For `mtls`: accepted certificate names, of the type selected by `client_name`; `*` matches any characters. Default: all.
         names: OneOrMany<SharedStr>,
-        /// For `oidc`: the client ID that the issuer has assigned to this application.
+        /// For `oidc` and `introspection`: the client ID that the issuer has assigned to this application.
         client_id: SharedStr,
-        /// For `oidc`: the application's client secret. A public client has none.
+        /// With `client_id`: the application's client secret. A public client has none.
         client_secret: Secret,
-        /// For `oidc`, instead of `client_secret`: PEM file with the application's certificate, whose RSA key signs each token request.
+        /// How `client_secret` is sent: `header` for a client that is registered with `client_secret_basic`, `body` for
+        /// `client_secret_post`. Default: `header`, unless the issuer publishes that it does not take it.
+        secret_in: SecretPlace,
+        /// Instead of `client_secret`: PEM file with the application's certificate, whose RSA key signs each token request.
         client_certificate: InputFile,
-        /// For `oidc`: PEM file with the private key of `client_certificate`. Default: the certificate's file.
+        /// PEM file with the private key of `client_certificate`. Default: the certificate's file.
         client_key: InputFile,
-        /// For `oidc`, instead of `client_secret`: whether the application authenticates with the Azure workload identity token from the
+        /// Instead of `client_secret`: whether the application authenticates with the Azure workload identity token from the
         /// file named by `AZURE_FEDERATED_TOKEN_FILE`.
         workload_identity: bool = false,
         /// For `oidc`: full URL of the issuer's OpenID configuration (discovery document). Default: `/.well-known/openid-configuration`
@@ -168,6 +182,54 @@ section! {
         after_logout: SharedStr,
         /// CA certificates used to verify the token issuer or the authorization service. Default: the system's CA certificates.
         ca: PublicFile,
+    }
+}
+
+section! {
+    /// How the answers of an issuer or an authorization service are cached.
+    AnswerCacheTable {
+        /// How long an answer is used.
+        ttl: DurationOrZero = required,
+        /// For `external` with the protocol `http`: what the service is not told, so that one answer holds for requests that differ in it.
+        without: SpannedList<RequestDetail> = [],
+    }
+}
+
+/// `cache` of a provider: a duration, or a table.
+#[derive(Clone, Debug)]
+pub(crate) struct AnswerCacheChoice(pub(crate) DecisionCache);
+
+impl ConfigValue for AnswerCacheChoice {
+    fn schema() -> ValueSchema {
+        ValueSchema::Any(vec![duration_schema(), AnswerCacheTable::schema()])
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        let cache = if node.value.is_table() {
+            let table = AnswerCacheTable::read(node, r)?;
+            DecisionCache { ttl: table.ttl?.0, without: table.without.iter().map(|detail| detail.value).collect() }
+        } else {
+            DecisionCache { ttl: DurationOrZero::read(node, r)?.0, without: Vec::new() }
+        };
+        if cache.ttl > Duration::from_secs(60 * 60) {
+            let problem = r.problems.error(codes::OUT_OF_RANGE, node.at, "an answer is cached for at most 1h");
+            problem.help("write the time for which a revoked credential may still pass, such as \"30s\"");
+        }
+        Some(Self(cache))
+    }
+}
+
+section! {
+    /// The terms of the API keys that callers create for themselves.
+    AccountTable {
+        /// The most valid keys of one account.
+        keys: BoundedInt<1, 10> = 2,
+        /// Plan of a new account. `shoal clients change` gives an account another one.
+        plan: SharedStr,
+        /// Scopes of each new key.
+        scopes: OneOrMany<SharedStr> = [],
+        /// Lifetime of each new key, such as `"90d"`. A key stays valid when its owner can no longer sign in.
+        expires: Duration = required,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
-    reference::{ExternalText, PublicFile},
+    reference::{ExternalText, InputFile, PublicFile},
     section::section,
     value::{OneOrMany, SpannedMap, unknown_word},
     value_schema::ValueSchema,
@@ -15,7 +15,8 @@ section! {
     CredentialsTable {
         /// Type of the credentials. `oauth2`: a token obtained with a client ID and secret. `azure_managed_identity` and
         /// `azure_workload_identity`: a Microsoft Entra ID token, obtained without a secret. `basic`: a user name and password. `bearer`: a
-        /// fixed token or API key. `header`: any header with a secret value.
+        /// fixed token or API key. `header`: any header with a secret value. `exchange` (RFC 8693) and `entra_on_behalf_of`: a token
+        /// obtained [for the caller's token](oauth.md#exchange-the-callers-token); these also take the keys for `oauth2`.
         r#type: CredentialsKind = required,
         /// For `oauth2`: URL of the token endpoint.
         token_url: HttpUrl,
@@ -24,6 +25,12 @@ section! {
         client_id: ExternalText,
         /// For `oauth2`: the client secret.
         client_secret: Secret,
+        /// For an exchange, instead of `client_secret`: PEM file with the certificate whose RSA key signs each token request.
+        client_certificate: InputFile,
+        /// PEM file with the private key of `client_certificate`. Default: the certificate's file.
+        client_key: InputFile,
+        /// For an exchange: the providers whose tokens are sent to `token_url`. Default: those with whose `issuer` it begins.
+        from: OneOrMany<SharedStr>,
         /// For `oauth2`: how the client secret is sent to the token endpoint. `header` uses HTTP basic authentication, and `body` a form
         /// field. Default: `"header"`.
         secret_in: SecretPlace,
@@ -51,7 +58,8 @@ section! {
         /// `https://login.microsoftonline.com`.
         authority: HttpUrl,
         /// For `azure_workload_identity`: file with the federated token that is exchanged for an access token. Default: the environment
-        /// variable `AZURE_FEDERATED_TOKEN_FILE`, or else `/var/run/secrets/azure/tokens/azure-identity-token`.
+        /// variable `AZURE_FEDERATED_TOKEN_FILE`, or else `/var/run/secrets/azure/tokens/azure-identity-token`. For an exchange, it takes
+        /// the place of `client_secret`, and has no default.
         token_file: TokenFile,
         /// For `oauth2` and `azure_workload_identity`: PEM file with the CA certificates used to verify the token endpoint. Default: the
         /// system's CA certificates.
@@ -77,10 +85,13 @@ pub(crate) enum CredentialsKind {
     Basic,
     Header,
     Bearer,
+    Exchange,
+    OnBehalfOf,
 }
 
 impl CredentialsKind {
-    const WORDS: &[&str] = &["oauth2", "azure_managed_identity", "azure_workload_identity", "basic", "header", "bearer"];
+    const WORDS: &[&str] =
+        &["oauth2", "azure_managed_identity", "azure_workload_identity", "basic", "header", "bearer", "exchange", "entra_on_behalf_of"];
 
     pub(crate) fn as_str(self) -> &'static str {
         Self::WORDS[self as usize]
@@ -100,6 +111,8 @@ impl ConfigValue for CredentialsKind {
             "basic" => Some(Self::Basic),
             "header" => Some(Self::Header),
             "bearer" => Some(Self::Bearer),
+            "exchange" => Some(Self::Exchange),
+            "entra_on_behalf_of" => Some(Self::OnBehalfOf),
             text => unknown_word(text, Self::WORDS, node.at, r),
         }
     }

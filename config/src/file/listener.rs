@@ -113,6 +113,8 @@ section! {
         min: crate::TlsVersion = "1.2",
         /// PEM file with the CA certificates used to verify client certificates (mutual TLS).
         client_ca: InputFile,
+        /// File with the certificate revocation lists (CRL) for client certificates: in PEM, one for each CA in their chains, or one in DER.
+        client_crl: InputFile,
         /// Whether callers must present a client certificate. Default: `"required"` with `client_ca`, otherwise `"none"`.
         client_auth: crate::ClientAuth,
     }

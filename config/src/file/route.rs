@@ -2,7 +2,7 @@
 
 use super::{
     KIB,
-    auth::{AuthChoice, ClaimChoice, RequiredValuesChoice},
+    auth::{AccountTable, AuthChoice, ClaimChoice, RequiredValuesChoice},
     bodies::{CostChoice, JsonTable, OpenApiChoice, OperationTable, TemplateTable},
     cache::CacheChoice,
     choice::{CookiesChoice, CorsChoice, ErrorsChoice, FilesChoice, LinkRule, PathCase},
@@ -69,6 +69,8 @@ section! {
         redirect: RedirectTable,
         /// Returns a fixed response instead of forwarding the request.
         respond: RespondTable,
+        /// Lets callers [manage their own API keys](clients.md#let-callers-manage-their-keys) instead of forwarding the request.
+        account: AccountTable,
         /// Directory from which static files are served for GET and HEAD, or a table of settings. If the route also has `service`, `split`
         /// or `api`, requests that match no file are forwarded there.
         files: FilesChoice,

@@ -7,10 +7,10 @@ use super::{
     variables,
 };
 use crate::{
-    AddressFamily, AdminRole, BanKeyKind, CertificateNameKind, ClientAuth, ColdSort as _, ConfigOrigin, EndpointProtocol, EntraCloud,
-    ExternalAuthProtocol, FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy,
-    ProcessorFailure, ProcessorProtocol, ProxyProtocolVersion, QueryEncoding, QueueKind, RegionTier, ShownPart, StrictScope, Strictness,
-    TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
+    AddressFamily, AdminRole, BanKeyKind, CertificateNameKind, ClientAuth, ClientNames, ColdSort as _, ConfigOrigin, EndpointProtocol,
+    EntraCloud, ExternalAuthProtocol, FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy,
+    ProcessorFailure, ProcessorProtocol, ProxyProtocolVersion, QueryEncoding, QueueKind, RegionTier, RequestDetail, ShownPart, StrictScope,
+    Strictness, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
     allowances::NodeIdentity,
     names::is_valid_name,
     pattern::parse_key_part,
@@ -89,7 +89,7 @@ words!(ProcessorFailure { Refuse = "refuse", Pass = "pass" });
 words!(QueueKind { Disk = "disk", Amqp = "amqp", Servicebus = "servicebus", Redis = "redis" });
 words!(RegionTier { Peers = "peers", Redis = "redis", None = "none" });
 words!(ConfigOrigin { File = "file", Cluster = "cluster" });
-words!(NodeIdentity { Azure = "azure", Kubernetes = "kubernetes" });
+words!(NodeIdentity { Azure = "azure", Kubernetes = "kubernetes", Clients = "clients" });
 words!(ClientAuth { Required = "required", Optional = "optional", None = "none" });
 words!(TlsVersion { Tls12 = "1.2", Tls13 = "1.3" });
 /// How callers authenticate.
@@ -103,6 +103,7 @@ pub(crate) enum ProviderKind {
     Webhook,
     Mtls,
     Oidc,
+    Introspection,
 }
 words!(ProviderKind {
     ApiKey = "api_key",
@@ -112,8 +113,11 @@ words!(ProviderKind {
     External = "external",
     Webhook = "webhook",
     Mtls = "mtls",
-    Oidc = "oidc"
+    Oidc = "oidc",
+    Introspection = "introspection"
 });
+words!(ClientNames { Records = "records", Separate = "separate" });
+words!(RequestDetail { Path = "path", Method = "method", ClientIp = "client_ip" });
 words!(CertificateNameKind { CommonName = "cn", Dns = "dns", Uri = "uri", Email = "email" });
 words!(ProxyProtocolVersion { V1 = "v1", V2 = "v2" });
 words!(WebhookSender { GitHub = "github", Stripe = "stripe", Standard = "standard", Slack = "slack", Shopify = "shopify" });

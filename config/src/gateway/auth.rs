@@ -1,7 +1,8 @@
 //! Authentication providers, and the scopes, roles and claims that a route requires of its callers.
 
 use crate::{
-    ClientAuth, LimitMode, ListenerConfig, LoginPolicy, ProviderName, SVIX_SIGNATURE, Secret, SourceLocation, WebhookPolicy, WebhookSender,
+    ClientAuth, ClientRegistration, LimitMode, ListenerConfig, LoginPolicy, ProviderName, SVIX_SIGNATURE, Secret, SourceLocation,
+    WebhookPolicy, WebhookSender,
 };
 use http::HeaderName;
 use serde::Serialize;
@@ -32,11 +33,23 @@ pub struct AuthProvider {
     /// this field.
     #[serde(rename = "forward", skip_serializing_if = "std::ops::Not::not")]
     pub forwards_key: bool,
+    /// How the names of its callers relate to the cluster's clients. With `None`, equal names share limits and usage, but no record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clients: Option<ClientNames>,
     /// How the credential is verified. Not serialized for API keys: nodes compare a hash of the settings, and older nodes know no other
     /// method.
     #[serde(flatten, skip_serializing_if = "AuthMethod::is_api_key")]
     pub method: AuthMethod,
     pub place: SourceLocation,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientNames {
+    /// The record of the client with the caller's name governs the caller.
+    Records,
+    /// The caller's name gets the provider's name as a prefix.
+    Separate,
 }
 
 /// The name prefix of a provider that is only for operators. No name in a file has a colon.
@@ -52,10 +65,25 @@ impl AuthProvider {
     /// Whether the provider checks credentials against the records that a cluster replicates: API keys, clients and revocations.
     pub fn uses_records(&self) -> bool {
         match &self.method {
+            _ if self.clients == Some(ClientNames::Records) => true,
             AuthMethod::ApiKey | AuthMethod::Login(_) => true,
             AuthMethod::Token(policy) => policy.keys == TokenKeySource::Cluster,
             AuthMethod::Basic { .. } | AuthMethod::External(_) | AuthMethod::Webhook(_) | AuthMethod::Certificate(_) => false,
         }
+    }
+
+    /// Returns the rules for the provider's tokens; for a login, those for ID tokens.
+    pub fn token_policy(&self) -> Option<&Arc<TokenPolicy>> {
+        if let AuthMethod::Token(policy) = &self.method { Some(policy) } else { self.login().map(|login| &login.tokens) }
+    }
+
+    pub fn introspection(&self) -> Option<&Arc<IntrospectionPolicy>> {
+        if let TokenKeySource::Introspection(policy) = &self.token_policy()?.keys { Some(policy) } else { None }
+    }
+
+    /// Whether an issuer or a CA outside the cluster chooses the names of its callers.
+    pub fn has_outside_names(&self) -> bool {
+        matches!(self.method, AuthMethod::Certificate(_)) || self.token_policy().is_some_and(|it| it.keys != TokenKeySource::Cluster)
     }
 
     /// Whether endpoints receive the token of a caller that this provider accepts.
@@ -97,7 +125,7 @@ pub enum AuthRule {
 pub enum AuthMethod {
     /// API keys that shoal has issued or imported.
     ApiKey,
-    /// Tokens signed by an issuer (JWT).
+    /// Tokens that an issuer has signed (JWT), or is asked about.
     #[serde(rename = "jwt")]
     Token(Arc<TokenPolicy>),
     /// Names and passwords from a file in the format of htpasswd.
@@ -243,6 +271,22 @@ pub enum TokenKeySource {
     Base64Secret(Secret),
     /// The keys with which the cluster signs its own tokens.
     Cluster,
+    /// There are no keys: the issuer is asked about each token.
+    Introspection(Arc<IntrospectionPolicy>),
+}
+
+/// How an issuer is asked about tokens (RFC 7662).
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct IntrospectionPolicy {
+    pub issuer: Arc<str>,
+    /// The introspection endpoint. `None` means the one in the issuer's OpenID configuration.
+    pub url: Option<Arc<str>>,
+    #[serde(flatten)]
+    pub client: ClientRegistration,
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub cache: Duration,
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub timeout: Duration,
 }
 
 impl TokenKeySource {
@@ -250,7 +294,7 @@ impl TokenKeySource {
     pub fn address(&self) -> Option<&Arc<str>> {
         match self {
             Self::Discovery(address) | Self::Configuration(address) | Self::Url(address) => Some(address),
-            Self::File(_) | Self::PublicKey(_) | Self::Secret(_) | Self::Base64Secret(_) | Self::Cluster => None,
+            Self::File(_) | Self::PublicKey(_) | Self::Secret(_) | Self::Base64Secret(_) | Self::Cluster | Self::Introspection(_) => None,
         }
     }
 }
@@ -341,6 +385,25 @@ pub struct ExternalAuthPolicy {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<Secret>,
     pub ca: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cache: Option<DecisionCache>,
+}
+
+/// How long an external service's acceptance holds for equal requests.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct DecisionCache {
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub ttl: Duration,
+    /// What the service is not told, so that requests may differ in it.
+    pub without: Vec<RequestDetail>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RequestDetail {
+    Path,
+    Method,
+    ClientIp,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]

@@ -1,7 +1,7 @@
 //! The credentials with which the gateway authenticates to the upstream endpoints of a service.
 
 use super::header_name;
-use crate::Secret;
+use crate::{AuthProvider, ClientRegistration, Secret, ServiceConfig, TokenIssuer, entra_tenant, issuer_host};
 use http::HeaderName;
 use serde::Serialize;
 
@@ -34,6 +34,45 @@ pub enum UpstreamCredentials {
     Oauth2(OAuthClient),
     AzureManagedIdentity(ManagedIdentity),
     AzureWorkloadIdentity(WorkloadIdentity),
+    Exchange(Arc<TokenExchange>),
+}
+
+/// How a caller's token is exchanged for one that is meant for the service.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct TokenExchange {
+    /// Whether the request has Entra ID's form, and not that of RFC 8693.
+    pub is_on_behalf_of: bool,
+    pub token_url: Arc<str>,
+    #[serde(flatten)]
+    pub client: ClientRegistration,
+    /// The providers whose tokens are sent to `token_url`. If empty, those whose issuer it belongs to.
+    pub from: Vec<Arc<str>>,
+    /// `scope`, `audience`, `resource`, and further fields of the request.
+    pub parameters: BTreeMap<Arc<str>, TokenParameter>,
+    pub ca: Option<PathBuf>,
+}
+
+impl TokenExchange {
+    /// Whether the token endpoint may see the tokens that this provider accepts. A login keeps the access token only to forward it.
+    pub fn takes_tokens_of(&self, provider: &AuthProvider) -> bool {
+        let Some(policy) = provider.token_policy().filter(|policy| policy.forward || !policy.is_of_login) else { return false };
+        match &policy.issuer {
+            _ if !self.from.is_empty() => self.from.iter().any(|name| **name == *provider.name.as_str()),
+            TokenIssuer::Any => false,
+            TokenIssuer::Exact(issuer) if entra_tenant(issuer).is_some() => issuer_host(issuer) == issuer_host(&self.token_url),
+            // One host may have several issuers, as the realms of Keycloak.
+            TokenIssuer::Exact(issuer) => {
+                self.token_url.strip_prefix(issuer.trim_end_matches('/')).is_some_and(|rest| rest.starts_with('/'))
+            }
+            TokenIssuer::Entra(entra) => entra.cloud.authority() == issuer_host(&self.token_url),
+        }
+    }
+}
+
+impl ServiceConfig {
+    pub fn token_exchange(&self) -> Option<&Arc<TokenExchange>> {
+        if let UpstreamCredentials::Exchange(exchange) = self.credentials.as_deref()? { Some(exchange) } else { None }
+    }
 }
 
 impl UpstreamCredentials {

@@ -136,6 +136,7 @@ impl Route {
                 });
             }
             RouteAction::Files => {}
+            RouteAction::Account(account) => route["account"] = json!(account),
             RouteAction::Respond(response) => {
                 let DirectResponse { status, body, content_type } = &**response;
                 route["respond"] = json!({ "status": status, "content_type": header_text(content_type), "body": body });

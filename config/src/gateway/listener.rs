@@ -123,6 +123,9 @@ pub struct ListenerTls {
     pub client_auth: ClientAuth,
     /// PEM file with the CAs for client certificates.
     pub client_ca: Option<PathBuf>,
+    /// File with the revocation lists of these CAs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_crl: Option<PathBuf>,
     /// The certificates that Kubernetes objects supply, by host. `None` if they supply none.
     #[serde(skip)]
     pub by_host: Option<HostCertificates>,
@@ -139,6 +142,7 @@ impl ListenerTls {
             version_min: TlsVersion::Tls12,
             client_auth: ClientAuth::None,
             client_ca: None,
+            client_crl: None,
             by_host: Some(by_host),
         }
     }

@@ -1,6 +1,9 @@
 //! The settings for browser login with OpenID Connect, and the token claims that a session has to store because a route reads them.
 
-use crate::{AuthMethod, AuthProvider, EntraCloud, ExternalAuthProtocol, HostPattern, Route, Secret, TokenPolicy, header_names::ClaimRead};
+use crate::{
+    ACCOUNT_NAME_CLAIMS, AuthMethod, AuthProvider, EntraCloud, ExternalAuthProtocol, HostPattern, Route, Secret, SecretPlace, TokenPolicy,
+    header_names::ClaimRead,
+};
 use serde::Serialize;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -16,11 +19,8 @@ pub const DONE_PLACEHOLDER: &str = "{done}";
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct LoginPolicy {
     pub issuer: Arc<str>,
-    pub client_id: Arc<str>,
-    /// The OAuth client secret. `None` for a public client.
-    pub client_secret: Option<Secret>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub client_assertion: Option<ClientAssertion>,
+    #[serde(flatten)]
+    pub client: ClientRegistration,
     /// The URL of the issuer's OpenID discovery document. `None` means the standard path below `issuer`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub discovery: Option<Arc<str>>,
@@ -39,8 +39,21 @@ pub struct LoginPolicy {
     pub tokens: Arc<TokenPolicy>,
 }
 
+/// How shoal is registered as a client at an issuer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct ClientRegistration {
+    pub client_id: Arc<str>,
+    /// The OAuth client secret. `None` for a public client.
+    pub client_secret: Option<Secret>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_assertion: Option<ClientAssertion>,
+    /// `None` means the way that the issuer is known to prefer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret_in: Option<SecretPlace>,
+}
+
 /// A signed token by which the application proves itself in place of a secret (RFC 7523, section 2.2).
-#[derive(Clone, PartialEq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClientAssertion {
     Certificate {
@@ -134,7 +147,8 @@ impl LoginPolicy {
         let compared = required.flat_map(|(name, required)| required.values.iter().map(move |value| ClaimUse { name, value: Some(value) }));
         let is_opa =
             |provider: &Arc<AuthProvider>| matches!(&provider.method, AuthMethod::External(it) if it.protocol == ExternalAuthProtocol::Opa);
-        of_identity.chain(read).chain(compared).chain(route.providers.iter().any(is_opa).then_some(ClaimUse::ALL))
+        let of_account = route.account().into_iter().flat_map(|_| ACCOUNT_NAME_CLAIMS.map(ClaimUse::whole));
+        of_identity.chain(of_account).chain(read).chain(compared).chain(route.providers.iter().any(is_opa).then_some(ClaimUse::ALL))
     }
 }
 

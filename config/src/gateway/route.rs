@@ -303,6 +303,8 @@ pub enum RouteAction {
     Respond(Arc<DirectResponse>),
     /// The route only serves static files, from the directory in its `files`.
     Files,
+    /// Callers manage their own API keys.
+    Account(Arc<crate::AccountPolicy>),
 }
 
 /// One or more services with weights that are not all zero.

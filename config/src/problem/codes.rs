@@ -348,6 +348,9 @@ codes! {
     /// A route leads to the admin API, and others can act as the operator who has signed in there: a service or processor that gets the
     /// operator's token, or pages of other origins, because the route has `cors` and hides `Origin` from the admin API.
     EXPOSED_OPERATOR = "W4037";
+    /// Two providers can give the same name to different callers, which then share limits, usage and bans. `clients` of the provider says
+    /// whether they are one client.
+    SHARED_NAMES = "W4038";
 }
 
 #[cfg(test)]

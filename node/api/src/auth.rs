@@ -170,3 +170,21 @@ impl NewToken {
 pub(super) fn admin_role_schema() -> Value {
     json!({ "type": "string", "enum": AdminRole::ALL.map(AdminRole::as_str) })
 }
+
+/// The caller about which all nodes have to ask issuers and authorization services again.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CallerToForget {
+    /// A client's name, or a user's `sub`, `username` or `email`. Without it, all callers are meant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ForgottenCaller {
+    pub client: Option<String>,
+    /// The members that have forgotten the answers; only with `wait`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_by: Option<RecordHolders>,
+}

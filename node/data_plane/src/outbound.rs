@@ -3,6 +3,8 @@
 
 pub mod added_headers;
 pub mod amqp;
+pub(crate) mod answer_cache;
+pub(crate) mod client_proof;
 pub(crate) mod failure_log;
 pub mod http_client;
 pub mod key_vault;

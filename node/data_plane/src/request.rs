@@ -53,7 +53,7 @@ pub(crate) use step::boxed;
 
 use self::{
     admit::{action, bans, choice, conditions, identify, limits, operation, overload, places, pressure, routing, sent_path, transparency},
-    answer::{caller_body, early_answer, enqueue, files, redirect},
+    answer::{account, caller_body, early_answer, enqueue, files, redirect},
     connection::ConnectionContext,
     features::{bodies, cache, cost, grpc_call, login, mcp, operation_list, process, uploads},
     finish::{compression::ResponseCompression, error_service, whole_response},
@@ -187,6 +187,7 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
         PreparedAction::Respond(respond) => transform::fixed_response(respond, &parts.method),
         PreparedAction::Redirect(status, location) => redirect::response(*status, location.clone()),
         PreparedAction::Files => apart(|| files::answer(admitted, parts, context)).await?,
+        PreparedAction::Account(policy, body) => apart(|| account::answer((policy, body), admitted, parts, context)).await?,
         PreparedAction::Enqueue(prepared) => apart(|| enqueue::store(prepared, admitted, parts, context)).await?,
         PreparedAction::QueueStatus => apart(|| enqueue::status(admitted, parts, context)).await?,
         PreparedAction::Answered(response) => response.take().expect("an earlier step has put it there"),

@@ -25,6 +25,7 @@ fn provider_report(live: &LiveProvider, now: Instant, wall: SystemTime) -> Provi
     let kind = match &provider.method {
         AuthMethod::ApiKey => "api_key",
         AuthMethod::Token(policy) if matches!(policy.issuer, TokenIssuer::Entra(_)) => "entra",
+        AuthMethod::Token(_) if provider.introspection().is_some() => "introspection",
         AuthMethod::Token(_) => "jwt",
         AuthMethod::Basic { .. } => "basic",
         AuthMethod::External(_) => "external",
@@ -32,13 +33,18 @@ fn provider_report(live: &LiveProvider, now: Instant, wall: SystemTime) -> Provi
         AuthMethod::Certificate(_) => "mtls",
         AuthMethod::Login(_) => "oidc",
     };
+    let asked = live.method.introspector().map(|introspector| IssuerReport {
+        name: introspector.policy.issuer.to_string(),
+        last_error: introspector.last_error(),
+        ..IssuerReport::default()
+    });
     let place = &provider.place;
     ProviderReport {
         provider: provider.name.to_string(),
         r#type: kind.into(),
         mode: if provider.mode == LimitMode::Shadow { "shadow" } else { "enforce" }.into(),
         place: ProviderPlace { file: place.file.display().to_string(), line: place.line, column: place.column },
-        issuer: live.method.issuer().map(|issuer| issuer_report(issuer, now, wall)),
+        issuer: live.method.issuer().map(|issuer| issuer_report(issuer, now, wall)).or(asked),
     }
 }
 

@@ -83,11 +83,17 @@ impl AdminRequest<'_> {
 
     pub(super) fn change_client(self, name: &str) -> AdminResult<ChangedClient> {
         let change: ClientChange = self.body()?;
-        self.apply_change(StatusCode::OK, |given| clients::change_client(self.backend.records(), name, change, given))
+        let affects_callers = change.disabled.is_some() || change.plan.is_some() || change.attributes.is_some();
+        self.apply_change(StatusCode::OK, |given| {
+            let done = clients::change_client(self.backend.records(), name, change, given)?;
+            Ok(if affects_callers { self.with_unreached_providers(done) } else { done })
+        })
     }
 
     pub(super) fn revoke_client(self, name: &str) -> AdminResult<ChangedClient> {
-        self.apply_change(StatusCode::OK, |given| clients::revoke_client(self.backend.records(), name, given))
+        self.apply_change(StatusCode::OK, |given| {
+            clients::revoke_client(self.backend.records(), name, given).map(|done| self.with_unreached_providers(done))
+        })
     }
 
     pub(super) fn set_public_keys(self, client: &str) -> AdminResult<ChangedClient> {

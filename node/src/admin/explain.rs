@@ -417,6 +417,7 @@ pub(crate) fn verdict(decision: Option<Admission<'_>>) -> ExplainVerdict {
         Ok(admitted) => match admitted.action {
             ResolvedAction::Forward(_) => ExplainVerdict::Forward,
             ResolvedAction::Files => ExplainVerdict::Files,
+            ResolvedAction::Account(_) => ExplainVerdict::Account,
             ResolvedAction::Respond(respond) => ExplainVerdict::Respond { status: respond.status },
             ResolvedAction::Redirect(redirect, location) => {
                 ExplainVerdict::Redirect { status: redirect.status, location: header_text(&location) }

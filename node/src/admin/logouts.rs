@@ -1,13 +1,29 @@
-//! Lets an operator end all sessions of a user.
+//! Lets an operator end all sessions of a user, and have cached answers about callers forgotten.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, clients::reply_when_held};
-use actors::credentials::session::SessionMark;
-use api::auth::{EndedSessions, LogoutOrder};
+use actors::credentials::{forgotten::EVERYBODY, session::SessionMark};
+use api::auth::{CallerToForget, EndedSessions, ForgottenCaller, LogoutOrder};
 use data_plane::records::{audit::AuditChanges, clients::ChangeError};
 
 const NAME_MAX: usize = 255;
 
 impl AdminRequest<'_> {
+    pub(super) fn forget_caller(self) -> AdminResult<ForgottenCaller> {
+        let wait = self.query.wait()?;
+        let CallerToForget { client } = self.body()?;
+        let name = client.as_deref().map_or(EVERYBODY, str::trim);
+        if client.is_some() && (!(1..=NAME_MAX).contains(&name.len()) || name.contains(char::is_control)) {
+            return Err(AdminError::InvalidBody { detail: format!("`client` is a name of 1 to {NAME_MAX} bytes") });
+        }
+        // An answer is cached before `clients = "separate"` gives the name its prefix.
+        let names: Vec<_> = [name].into_iter().chain(name.split_once(':').map(|(_, own)| own).filter(|own| *own != EVERYBODY)).collect();
+        let changed = self.backend.records().forget_answers(&names, &self.operator.name).map_err(ChangeError::from)?;
+        self.backend.replicate(&changed);
+        let audited = AuditChanges::summary("forgotten", client.clone().unwrap_or_else(|| "all callers".into()));
+        Ok(reply_when_held(wait, &changed, move |held_by| Reply::json(&ForgottenCaller { client: client.clone(), held_by }))
+            .audited(audited))
+    }
+
     pub(super) fn end_sessions(self) -> AdminResult<EndedSessions> {
         let wait = self.query.wait()?;
         let invalid = |detail: String| AdminError::InvalidBody { detail };

@@ -7,7 +7,7 @@ use super::{
     keys::changes::{MissingMembersArgs, replication_text},
     table::aligned,
 };
-use api::auth::{EndedSessions, IssuerReport, LogoutOrder, ProviderReport};
+use api::auth::{CallerToForget, EndedSessions, ForgottenCaller, IssuerReport, LogoutOrder, ProviderReport};
 use http::Method;
 
 /// The end of the error message with which a node of version 0.3.0 refuses the `wait` parameter of a logout. Such a node has not ended any
@@ -20,6 +20,20 @@ pub(super) enum Verb {
     Status(StatusArgs),
     /// End all browser sessions of a user, on all nodes.
     Logout(LogoutArgs),
+    /// Drop cached introspections, external decisions and exchanged tokens, on all nodes.
+    Forget(ForgetArgs),
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct ForgetArgs {
+    /// A client, or a user's `sub`, `username` or `email`. Default: all callers.
+    client: Option<String>,
+    #[command(flatten)]
+    missing: MissingMembersArgs,
+    #[command(flatten)]
+    admin: AdminClient,
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
 }
 
 #[derive(clap::Args, Debug)]
@@ -48,8 +62,22 @@ pub(super) struct StatusArgs {
 pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     match verb {
         Verb::Status(args) => status(args, context, terminal),
+        Verb::Forget(args) => forget(args, context, terminal),
         Verb::Logout(args) => logout(args, context, terminal),
     }
+}
+
+fn forget(args: &ForgetArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let order = CallerToForget { client: args.client.clone() };
+    let done = args.admin.submit::<ForgottenCaller>(Method::POST, "/v1/auth/forget?wait=cluster", &order, context)?;
+    match args.output {
+        OutputFormat::Json => writeln!(terminal.out, "{:#}", done.json)?,
+        OutputFormat::Text => {
+            let callers = args.client.as_deref().unwrap_or("all callers");
+            writeln!(terminal.out, "any cached answer about {callers} is forgotten {}", replication_text(done.held_by.as_ref()))?;
+        }
+    }
+    args.missing.exit_status(done.held_by.as_ref(), terminal)
 }
 
 fn logout(args: &LogoutArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
@@ -106,6 +134,8 @@ fn issuer_cells(issuer: &IssuerReport) -> [String; 5] {
     let duration = |seconds: Option<u64>| seconds.map_or_else(|| "-".to_string(), |seconds| format_duration(seconds * 1_000));
     let keys = if !issuer.keys.is_empty() {
         issuer.keys.iter().map(|key| key.id.as_deref().unwrap_or("without id")).collect::<Vec<_>>().join(", ")
+    } else if issuer.keys_from.is_empty() {
+        "-".into()
     } else if issuer.unused_keys.is_empty() {
         "none yet".into()
     } else {

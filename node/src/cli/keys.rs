@@ -403,6 +403,7 @@ pub(super) fn clients(verb: &ClientVerb, context: &CliContext, terminal: &mut Te
         ClientVerb::Revoke { name, missing, admin, output } => {
             let revoked = admin.remove::<ChangedClient>(&at(name), context)?;
             print_change("revoked, with all of its keys,", &revoked, &revoked.notes, *output, terminal)?;
+            warn(&revoked.notes, terminal)?;
             return missing.exit_status(revoked.notes.held_by.as_ref(), terminal);
         }
     }

@@ -171,7 +171,7 @@ fn target(route: &Route) -> String {
         return match &route.action {
             RouteAction::Forward(_) if enqueue.is_on_request => format!("{sides} or queue {}", enqueue.queue.name),
             RouteAction::Forward(_) => format!("queue {}{then}", enqueue.queue.name),
-            RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files => {
+            RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files | RouteAction::Account(_) => {
                 format!("status of requests in queue {}", enqueue.queue.name)
             }
         };
@@ -181,6 +181,7 @@ fn target(route: &Route) -> String {
         RouteAction::Forward(_) => sides,
         RouteAction::Redirect(redirect) => format!("redirect {}", redirect.status),
         RouteAction::Respond(respond) => format!("respond {}", respond.status),
+        RouteAction::Account(_) => "account".into(),
         RouteAction::Files => return files.unwrap_or_default(),
     };
     let action = route.fallbacks().iter().fold(action, |action, fallback| format!("{action}, else {}", fallback.service.name));

@@ -198,7 +198,7 @@ fn listener_settings(
 fn fingerprint(tls: &ListenerTls, http1: bool, http2: bool, read: ReadFile<'_>) -> u64 {
     let mut hash = FnvHasher::default();
     hash.write(format!("{tls:?} {http1} {http2}").as_bytes());
-    let files = tls.certificates.iter().flat_map(|files| [&files.cert, &files.key]).chain(&tls.client_ca);
+    let files = tls.certificates.iter().flat_map(|files| [&files.cert, &files.key]).chain(&tls.client_ca).chain(&tls.client_crl);
     for file in files {
         // A file that cannot be read is reported when the certificate is loaded.
         hash.write(&read(file).unwrap_or_default());

@@ -123,7 +123,7 @@ fn check(running: &RunningNode, world: &OfflineWorld, request: &ExplainRequest, 
         (ExplainVerdict::Forward, Some(ChosenService { by: ServiceChoiceReason::Chance, .. })) => outcomes.count("chance"),
         (ExplainVerdict::Forward, _) => outcomes.count("forward"),
         (ExplainVerdict::Redirect { .. }, _) => outcomes.count("redirect"),
-        (ExplainVerdict::Respond { .. } | ExplainVerdict::Files, _) => outcomes.count("respond"),
+        (ExplainVerdict::Respond { .. } | ExplainVerdict::Files | ExplainVerdict::Account, _) => outcomes.count("respond"),
         (ExplainVerdict::Health, _) => outcomes.count("health"),
         (ExplainVerdict::AwaitsIdentity, _) => outcomes.count("awaits identity"),
     }

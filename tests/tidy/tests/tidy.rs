@@ -117,6 +117,7 @@ const STATUS_CODES: &[(&str, &str)] = &[
     ("node/data_plane/src/live/auth/external.rs", "has the statuses for refusals of an external service that chooses none"),
     ("node/data_plane/src/request/features/cors.rs", "a browser that asks whether it may is answered 204"),
     ("node/data_plane/src/request/answer/enqueue.rs", "a request that is stored is answered 202"),
+    ("node/data_plane/src/request/answer/account.rs", "a new key is answered 201"),
     ("node/data_plane/src/request/features/cache/respond.rs", "a stored response answers conditions and ranges"),
     ("node/data_plane/src/request/answer/files.rs", "a file answers conditions and ranges"),
     ("node/data_plane/src/protocol/transcoding/status.rs", "the codes of gRPC have statuses that its authors chose"),

@@ -31,6 +31,10 @@ pub enum TokenRefusal {
     },
     /// The token, or the client that it belongs to, was revoked or disabled.
     Revoked,
+    /// The issuer says that the token is not active.
+    Inactive,
+    /// The issuer knows the token, but it is not an access token that its bearer may use; with the reason.
+    NotBearer(&'static str),
     /// The issuer's keys have never arrived, or are too old. The token may be valid.
     NoKeys,
 }
@@ -50,6 +54,8 @@ impl TokenRefusal {
             Self::Expired { .. } => "the token has expired",
             Self::NotYetValid { .. } => "the token is not valid yet",
             Self::Revoked => "the token was revoked, or its client is disabled",
+            Self::Inactive => "the token is unknown to its issuer, has expired or was revoked",
+            Self::NotBearer(_) => "the token is not a bearer access token for this address",
             Self::NoKeys => "the token cannot be checked at the moment",
         }
     }
@@ -67,6 +73,8 @@ impl TokenRefusal {
             Self::Expired { .. } => "expired",
             Self::NotYetValid { .. } => "not_yet_valid",
             Self::Revoked => "revoked",
+            Self::Inactive => "inactive",
+            Self::NotBearer(_) => "token_type",
             Self::NoKeys => "no_keys",
         }
     }
@@ -76,7 +84,8 @@ impl TokenRefusal {
 impl fmt::Display for TokenRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Malformed(why) => write!(f, "the token is not valid: {why}"),
+            Self::Inactive => f.write_str("the issuer says that the token is not active, or does not let `client_id` ask about it"),
+            Self::Malformed(why) | Self::NotBearer(why) => write!(f, "the token is not valid: {why}"),
             Self::Algorithm(name) => write!(f, "the token is signed with {name}, which is not among `algorithms`"),
             Self::UnknownKey(Some(id)) => write!(f, "the issuer has no key `{}` for the token's algorithm", id.escape_debug()),
             Self::UnknownKey(None) => f.write_str("the issuer has no key for the token's algorithm"),

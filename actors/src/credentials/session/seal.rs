@@ -15,7 +15,7 @@ pub struct SessionSeal<'a> {
 
 impl<'a> SessionSeal<'a> {
     pub fn new(keys: &'a ApiKeyRegistry, purpose: &str, (provider, policy): (&str, &LoginPolicy), host: &str) -> Self {
-        Self { keys, binding: format!("login {purpose} {provider} {host} {:?} {:?}", policy.issuer, policy.client_id) }
+        Self { keys, binding: format!("login {purpose} {provider} {host} {:?} {:?}", policy.issuer, policy.client.client_id) }
     }
 
     /// Encrypts session or login data with `number` in the nonce; `None` while the node has no pepper (cluster secret). The same content

@@ -22,9 +22,7 @@ fn policy(forward: bool) -> LoginPolicy {
     };
     LoginPolicy {
         issuer: "https://id.test".into(),
-        client_id: "shop".into(),
-        client_secret: None,
-        client_assertion: None,
+        client: config::ClientRegistration { client_id: "shop".into(), client_secret: None, client_assertion: None, secret_in: None },
         discovery: None,
         logout: Default::default(),
         scopes: Vec::new(),

@@ -21,7 +21,7 @@ pub(super) struct TokenLifetime {
 }
 
 impl TokenLifetime {
-    fn of(claims: &Claims, is_exp_optional: bool) -> Result<Self, TokenRefusal> {
+    pub(super) fn of(claims: &Claims, is_exp_optional: bool) -> Result<Self, TokenRefusal> {
         let expires = seconds(claims, "exp")?.or(is_exp_optional.then_some(u64::MAX)).ok_or(TokenRefusal::Missing("exp"))?;
         Ok(Self { not_before: seconds(claims, "nbf")?.unwrap_or(0), expires })
     }
@@ -70,7 +70,7 @@ pub(super) fn meant_for_another(policy: &TokenPolicy, claims: &Claims) -> Option
     }
 }
 
-fn check_issuer(policy: &TokenPolicy, key: Option<&VerifyingKey>, claims: &Claims) -> Result<(), TokenRefusal> {
+pub(super) fn check_issuer(policy: &TokenPolicy, key: Option<&VerifyingKey>, claims: &Claims) -> Result<(), TokenRefusal> {
     match &policy.issuer {
         TokenIssuer::Any => {}
         TokenIssuer::Exact(issuer) => {
@@ -102,7 +102,7 @@ fn check_entra(policy: &EntraPolicy, key: Option<&VerifyingKey>, claims: &Claims
     if policy.accepts(&tenant) { Ok(()) } else { Err(TokenRefusal::Tenant(shown(&tenant))) }
 }
 
-fn check_audience(policy: &TokenPolicy, claims: &Claims) -> Result<(), TokenRefusal> {
+pub(super) fn check_audience(policy: &TokenPolicy, claims: &Claims) -> Result<(), TokenRefusal> {
     if policy.audiences.is_empty() {
         return Ok(());
     }

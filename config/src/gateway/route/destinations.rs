@@ -66,7 +66,7 @@ impl Route {
         }
         let split = match &self.action {
             RouteAction::Forward(forward) => &forward.split[..],
-            RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files => &[],
+            RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files | RouteAction::Account(_) => &[],
         };
         let shares = split.iter().map(|(service, weight)| of_service(Way::Share(*weight), service));
         let fallbacks = self.fallbacks().iter().map(|fallback| of_service(Way::Fallback, &fallback.service));

@@ -167,6 +167,7 @@ impl AcceptedConnection {
                 server: server.clone(),
                 server_name: session.server_name().map(Into::into),
                 certificate: session.peer_certificates().and_then(|chain| read_certificate(chain.first()?)).map(Box::new),
+                chain: session.peer_certificates().map(|chain| Box::new(server.verified_chain(chain, self.environment.world.wall_time()))),
                 version: match session.protocol_version() {
                     Some(rustls::ProtocolVersion::TLSv1_2) => "1.2",
                     _ => "1.3",

@@ -6,6 +6,7 @@
 
 mod client_certificate;
 mod external;
+mod introspection;
 mod issuer;
 mod issuer_document;
 mod issuer_keys;
@@ -16,6 +17,7 @@ mod saved_keys;
 pub use client_certificate::certificate_of_pem;
 pub(crate) use client_certificate::read_certificate;
 pub(crate) use external::{ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, RefusedResponse, edit_headers, refusal};
+pub(crate) use introspection::{IntrospectionRefusal, Introspector};
 pub use issuer::Issuer;
 pub use issuer_keys::IssuerKeysTask;
 pub(crate) use issuer_keys::{FetchedKeys, FetchingMember, serve_to_peer};
@@ -25,12 +27,12 @@ pub(crate) use password_file::{PasswordFile, PasswordRefusal};
 
 use crate::{
     live::snapshot::{LiveProvider, SharedState},
+    outbound::client_proof::ClientProof,
     protocol::tls::{ReadFile, TlsError, UpstreamTls},
 };
 use actors::credentials::webhook::WebhookVerifier;
 use config::{AuthMethod, AuthProvider, CertificatePolicy, EndpointProtocol, EndpointTls, TokenPolicy};
 use issuer::IssuerSetup;
-use login::ClientProof;
 use std::{
     fmt, io,
     path::{Path, PathBuf},
@@ -42,6 +44,7 @@ use std::{
 pub enum LiveAuthMethod {
     ApiKey,
     Token(Arc<Issuer>),
+    Introspection(Arc<Introspector>),
     Basic(Arc<PasswordFile>),
     External(Arc<ExternalAuth>),
     Webhook(Arc<WebhookVerifier>),
@@ -64,6 +67,10 @@ impl LiveAuthMethod {
             Self::Login(login) => Some(&login.issuer),
             _ => None,
         }
+    }
+
+    pub fn introspector(&self) -> Option<&Arc<Introspector>> {
+        if let Self::Introspection(introspector) = self { Some(introspector) } else { None }
     }
 
     pub fn login(&self) -> Option<&Arc<LiveLogin>> {
@@ -90,10 +97,18 @@ impl LiveAuthMethod {
         Ok(match &provider.method {
             AuthMethod::ApiKey => Self::ApiKey,
             AuthMethod::Certificate(policy) => Self::Certificate(policy.clone()),
-            AuthMethod::Token(policy) => Self::Token(issuer(policy)?),
+            AuthMethod::Token(policy) => match provider.introspection() {
+                None => Self::Token(issuer(policy)?),
+                Some(asking) => {
+                    let proof = ClientProof::prepare(&asking.client, false, read).map_err(AuthSetupError::Tls)?;
+                    let tls = load_tls(policy.ca.clone(), EndpointProtocol::Auto, shared, read, wall)?;
+                    let before = unchanged.and_then(Self::introspector);
+                    Self::Introspection(Arc::new(Introspector::new(&provider.name, (policy, asking), (proof, tls), before, shared)))
+                }
+            },
             AuthMethod::Login(policy) => {
                 let before = previous.and_then(|previous| previous.method.login());
-                let proof = ClientProof::prepare(policy, read)?;
+                let proof = ClientProof::prepare(&policy.client, policy.is_entra(), read).map_err(AuthSetupError::Tls)?;
                 match before.filter(|before| unchanged.is_some() && before.proof == proof) {
                     Some(before) => Self::Login(before.clone()),
                     None => Self::Login(Arc::new(LiveLogin::new(policy.clone(), proof, issuer(&policy.tokens)?, before, shared))),

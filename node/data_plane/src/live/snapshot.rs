@@ -92,6 +92,8 @@ pub struct Snapshot {
     /// Whether any route of the configuration validates or transforms bodies.
     pub uses_bodies: bool,
     pub(crate) uses_mcp: bool,
+    /// Whether a service exchanges callers' tokens, so that requests have to keep them.
+    pub(crate) exchanges_tokens: bool,
     /// Whether a route with operations matches a path that has a fixed end, and so leaves the other spelling of that end to other routes.
     pub(crate) has_operations_at_fixed_path: bool,
     /// Whether any route of the configuration has a limit, such as a rate limit.
@@ -236,6 +238,7 @@ impl Snapshot {
         let has_added_header = |live: &LiveRoute| live.route.matcher.headers.iter().any(|(name, _)| added_names().contains(name));
         let routes_by_added_header = any(|it| it.routes_by_added_header, has_added_header);
         let uses_cache = any(|it| it.uses_cache, |live| live.route.cache.is_some() || !live.route.purge.is_empty());
+        let exchanges_tokens = gateway.services.iter().any(|service| service.token_exchange().is_some());
         let uses_mcp = any(|it| it.uses_mcp, |live| live.is_mcp);
         let has_operations_at_fixed_path =
             any(|it| it.has_operations_at_fixed_path, |live| !live.operations.is_empty() && live.route.matcher.path.catch_all.is_none());
@@ -267,6 +270,7 @@ impl Snapshot {
             cached_routes: if uses_cache { live_cache::digest_of_places(&gateway) } else { 0 },
             uses_bodies,
             uses_mcp,
+            exchanges_tokens,
             has_operations_at_fixed_path,
             uses_limits,
             sorted_limits: OnceLock::new(),

@@ -73,6 +73,7 @@ pub enum BodyLimit {
     Prefix(usize),
 }
 
+#[derive(Clone)]
 pub struct HttpResponse {
     pub status: StatusCode,
     pub(crate) headers: HeaderMap,

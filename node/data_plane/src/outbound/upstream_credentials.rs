@@ -2,14 +2,16 @@
 //!
 //! Static credentials are available immediately. Access tokens are fetched in advance by a background task of the service ([`TokenTask`]),
 //! so that requests only read them. Only requests that arrive before the first token have to wait. Tokens for `[redis]` are fetched in the
-//! same way.
+//! same way. Tokens that depend on the caller are fetched by its request.
 
+mod exchange;
 mod renewal;
 mod token_fetcher;
 mod token_keeper;
 mod token_request;
 mod token_response;
 
+pub(crate) use exchange::{ExchangeError, Exchanger, SubjectToken};
 pub(crate) use token_fetcher::{TokenFetcher, TokenTask};
 pub(crate) use token_keeper::{TOKEN_WAIT, TokenKeeper};
 pub(crate) use token_request::{basic_authorization, encoded, form, post_form, secret_value};
@@ -27,12 +29,16 @@ use std::{
 /// The credentials of one service in one revision of the configuration.
 pub enum ServiceCredentials {
     /// A credential header for endpoints whose value is fixed for as long as this configuration is live.
-    Fixed { name: HeaderName, value: HeaderValue },
+    Fixed {
+        name: HeaderName,
+        value: HeaderValue,
+    },
     Token {
         tokens: Arc<TokenKeeper>,
         /// The TLS settings for the token endpoint, with the CAs as this revision has read them.
         tls: Option<Arc<UpstreamTls>>,
     },
+    Exchange(Box<Exchanger>),
 }
 
 impl ServiceCredentials {
@@ -53,6 +59,9 @@ impl ServiceCredentials {
                 let value = secret_value(value.reveal()).expect("the configuration has checked the value");
                 return Ok(Self::Fixed { name: name.clone(), value });
             }
+            UpstreamCredentials::Exchange(settings) => {
+                return Ok(Self::Exchange(Box::new(Exchanger::prepare(settings, before.and_then(Self::exchanger), roots, read, wall)?)));
+            }
             UpstreamCredentials::Oauth2(_)
             | UpstreamCredentials::AzureManagedIdentity(_)
             | UpstreamCredentials::AzureWorkloadIdentity(_) => {}
@@ -72,9 +81,13 @@ impl ServiceCredentials {
     /// Returns the keeper of the service's tokens, or `None` for fixed credentials.
     pub fn tokens(&self) -> Option<&Arc<TokenKeeper>> {
         match self {
-            Self::Fixed { .. } => None,
+            Self::Fixed { .. } | Self::Exchange(_) => None,
             Self::Token { tokens, .. } => Some(tokens),
         }
+    }
+
+    pub fn exchanger(&self) -> Option<&Exchanger> {
+        if let Self::Exchange(exchanger) = self { Some(exchanger) } else { None }
     }
 
     /// Replaces the caller's header by the service's fixed credentials, or removes `Authorization` if the service uses tokens. Must be
@@ -82,7 +95,7 @@ impl ServiceCredentials {
     pub(crate) fn replace(&self, headers: &mut HeaderMap) {
         match self {
             Self::Fixed { name, value } => _ = headers.insert(name, value.clone()),
-            Self::Token { .. } => _ = headers.remove(header::AUTHORIZATION),
+            Self::Token { .. } | Self::Exchange(_) => _ = headers.remove(header::AUTHORIZATION),
         }
     }
 
@@ -100,6 +113,7 @@ impl ServiceCredentials {
         match self {
             Self::Fixed { .. } => None,
             Self::Token { tokens, .. } => tokens.failure(),
+            Self::Exchange(exchanger) => exchanger.failure(),
         }
     }
 
@@ -108,6 +122,7 @@ impl ServiceCredentials {
         match self {
             Self::Fixed { name, .. } => UpstreamCredentialsReport::Fixed { header: name.to_string() },
             Self::Token { tokens, .. } => UpstreamCredentialsReport::Token(tokens.describe(now)),
+            Self::Exchange(exchanger) => UpstreamCredentialsReport::Token(exchanger.describe(now)),
         }
     }
 }

@@ -1,14 +1,14 @@
 //! The codes of the errors that a request may end with, and what they mean.
 
 /// Every code that a request may end with. Each is a counter that starts at 0, so that its first occurrence shows as an increase.
-pub(crate) const REJECTION_CODES: [&str; 98] = [
-    "E4000", "E4001", "E4002", "E4003", "E4004", "E4005", "E4006", "E4010", "E4011", "E4012", "E4013", "E4014", "E4015", "E4016", "E4017",
-    "E4030", "E4031", "E4032", "E4033", "E4034", "E4035", "E4036", "E4037", "E4038", "E4039", "E4040", "E4041", "E4042", "E4043", "E4044",
-    "E4045", "E4046", "E4047", "E4050", "E4051", "E4052", "E4053", "E4080", "E4081", "E4082", "E4100", "E4120", "E4130", "E4140", "E4150",
-    "E4151", "E4152", "E4160", "E4210", "E4220", "E4290", "E4291", "E4292", "E4293", "E4294", "E4300", "E4310", "E4990", "E5001", "E5002",
-    "E5010", "E5020", "E5021", "E5022", "E5023", "E5024", "E5025", "E5026", "E5030", "E5031", "E5032", "E5033", "E5034", "E5035", "E5036",
-    "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5043", "E5080", "E5300", "E5301", "E5302", "E5303", "E5304", "E5305", "E5306",
-    "E5307", "E5308", "E5309", "E5310", "E5311", "E5312", "E5313", "E5314",
+pub(crate) const REJECTION_CODES: [&str; 104] = [
+    "E4000", "E4001", "E4002", "E4003", "E4004", "E4005", "E4006", "E4007", "E4010", "E4011", "E4012", "E4013", "E4014", "E4015", "E4016",
+    "E4017", "E4030", "E4031", "E4032", "E4033", "E4034", "E4035", "E4036", "E4037", "E4038", "E4039", "E4040", "E4041", "E4042", "E4043",
+    "E4044", "E4045", "E4046", "E4047", "E4048", "E4050", "E4051", "E4052", "E4053", "E4080", "E4081", "E4082", "E4090", "E4100", "E4120",
+    "E4130", "E4140", "E4150", "E4151", "E4152", "E4160", "E4210", "E4220", "E4290", "E4291", "E4292", "E4293", "E4294", "E4300", "E4301",
+    "E4302", "E4310", "E4990", "E5001", "E5002", "E5010", "E5020", "E5021", "E5022", "E5023", "E5024", "E5025", "E5026", "E5030", "E5031",
+    "E5032", "E5033", "E5034", "E5035", "E5036", "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5043", "E5080", "E5300", "E5301",
+    "E5302", "E5303", "E5304", "E5305", "E5306", "E5307", "E5308", "E5309", "E5310", "E5311", "E5312", "E5313", "E5314", "E5315",
 ];
 
 pub fn meaning(code: &str) -> Option<&'static str> {
@@ -52,6 +52,7 @@ pub const REQUEST_ERRORS: &[(&str, &str)] = &[
          response says which.",
     ),
     ("E4006", "The route has `mcp`, and its `operations` list neither this tool nor `\"*\"`. Add one of them."),
+    ("E4007", "The body of a request for a new key on a route with `account` is not a form or a JSON object with at most a `name`."),
     (
         "E4010",
         "The route needs authentication, and the request has no credentials. `WWW-Authenticate` says which ones are accepted and where they \
@@ -170,6 +171,7 @@ pub const REQUEST_ERRORS: &[(&str, &str)] = &[
         "The route has `mcp`, and `Mcp-Session-Id` does not belong to a session at one of its endpoints: the endpoint is gone, or the \
          session was not started through this cluster. The client has to start a new session.",
     ),
+    ("E4048", "A route with `account` has no such path or method, or the key is not one of the caller's own."),
     ("E4050", "TRACE is never forwarded, because it would show callers what proxies have added to their requests."),
     (
         "E4051",
@@ -195,6 +197,11 @@ pub const REQUEST_ERRORS: &[(&str, &str)] = &[
         "E4082",
         "The caller read no data for the listener's `bounds.write_stall`, so the response was cut off. Players and downloads that pause \
          need a longer value, which is the default of a route with `transparent = true`.",
+    ),
+    (
+        "E4090",
+        "An account gets no further key: it has as many as `account.keys` allows, has got 20 within a day, or the key to rotate is \
+         not valid or was replaced already.",
     ),
     ("E4100", "This API version has been retired: its `sunset` has passed, and it has `after_sunset = \"gone\"`."),
     ("E4120", "The file is not the one that `If-Match` or `If-Unmodified-Since` of the request names. The caller has to fetch it again."),
@@ -265,6 +272,12 @@ pub const REQUEST_ERRORS: &[(&str, &str)] = &[
         "The route has `mcp`, no `auth` and no host in its `match`, so any web page could reach it by DNS rebinding. Name the host in \
          `match`, or list the page's origin in `cors.origins`.",
     ),
+    (
+        "E4301",
+        "The service exchanges the caller's token. The caller has none of a provider in `credentials.from`, or the issuer refuses the \
+         exchange. `shoal upstreams` shows the issuer's last error.",
+    ),
+    ("E4302", "The caller's token names no subject, or an operator has disabled or revoked the client of its account."),
     (
         "E4310",
         "The head of the request has more fields than the listener's `bounds.head_count`, or more bytes than `bounds.head_size`. The usual \
@@ -360,7 +373,8 @@ pub const REQUEST_ERRORS: &[(&str, &str)] = &[
     (
         "E5037",
         "The authorization service of an `external` provider did not respond within the provider's `timeout`, or responded with an error \
-         of its own. The node's log has the reason.",
+         of its own. The node's log has the reason. For an `introspection` provider, `shoal auth status` has it; if there is none, too \
+         many invalid tokens have arrived for the issuer to be asked about another.",
     ),
     (
         "E5038",
@@ -467,5 +481,10 @@ pub const REQUEST_ERRORS: &[(&str, &str)] = &[
         "E5314",
         "The route has `buffer_uploads`, and the node could not store the body: other uploads have used up `upload_space` of `[node]`, or \
          the disk of `upload_dir` is full or does not respond. The endpoint has got nothing. `shoal requests ID` has the reason.",
+    ),
+    (
+        "E5315",
+        "A change of an account was not stored: the node has not received all records yet, its disk fails, too many changes wait, or \
+         half of the room for records is used. `shoal status` shows the state of the records.",
     ),
 ];

@@ -17,6 +17,7 @@ mod listed_verifier;
 mod loopback;
 mod other_check;
 mod pem;
+mod revocations;
 mod tickets;
 mod upstream;
 
@@ -26,6 +27,8 @@ pub(crate) use handshake_error::describe_caller_handshake_error;
 pub use handshake_error::describe_handshake_error;
 pub(crate) use issued::{IssuedCertificate, IssuedCertificates};
 pub(crate) use pem::{certified_key, plain_pem};
+pub(crate) use revocations::ClientChain;
+pub use revocations::RevocationStatus;
 pub use tickets::TicketKeys;
 pub use upstream::{SystemRoots, UpstreamTls};
 
@@ -36,7 +39,7 @@ use config::{ClientAuth, ListenerName, ListenerTls, TlsVersion};
 use rustls::{
     ServerConfig, SupportedProtocolVersion,
     crypto::{CryptoProvider, aws_lc_rs},
-    server::{ServerSessionMemoryCache, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{ServerSessionMemoryCache, VerifierBuilderError, WebPkiClientVerifier, danger::ClientCertVerifier},
     version::{TLS12, TLS13},
 };
 use std::{
@@ -64,6 +67,8 @@ pub struct ServerTls {
     certificates: Arc<ServerCertificates>,
     /// A hash of the rules for client certificates, which a resumed session is not checked against again.
     client_rules: Digest,
+    client_verifier: Option<Arc<dyn ClientCertVerifier>>,
+    pub revocations: RevocationStatus,
     /// Listeners with equal settings share this, but not their sessions.
     of_listeners: Mutex<BTreeMap<ListenerName, Arc<ServerConfig>>>,
 }
@@ -98,7 +103,9 @@ impl ServerTls {
         };
         let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions)?;
         let mut rules = digest::Context::new(&digest::SHA256);
-        let builder = match client_verifier(tls, provider, read, &mut rules)? {
+        let mut revocations = RevocationStatus::default();
+        let client_verifier = client_verifier(tls, provider, read, &mut rules, &mut revocations)?;
+        let builder = match client_verifier.clone() {
             Some(verifier) => builder.with_client_cert_verifier(verifier),
             None => builder.with_no_client_auth(),
         };
@@ -107,7 +114,14 @@ impl ServerTls {
         config.ignore_client_order = !tls.ciphers.is_empty();
         config.ticketer = aws_lc_rs::Ticketer::new()?;
         config.session_storage = ServerSessionMemoryCache::new(SESSIONS_MAX);
-        Ok(Self { config: Arc::new(config), certificates, client_rules: rules.finish(), of_listeners: Mutex::default() })
+        Ok(Self {
+            config: Arc::new(config),
+            certificates,
+            client_rules: rules.finish(),
+            client_verifier,
+            revocations,
+            of_listeners: Mutex::default(),
+        })
     }
 
     /// Returns the settings for a handshake at a listener, with tickets that open wherever `keys` are known.
@@ -189,6 +203,7 @@ fn client_verifier(
     provider: Arc<CryptoProvider>,
     read: ReadFile<'_>,
     rules: &mut digest::Context,
+    status: &mut RevocationStatus,
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
     if tls.client_auth == ClientAuth::None {
         return Ok(None);
@@ -201,12 +216,20 @@ fn client_verifier(
             rules.update(part);
         }
     }
-    let builder = WebPkiClientVerifier::builder_with_provider(roots, provider);
+    let lists = tls.client_crl.as_ref().map(|file| revocations::read_lists(file, read, status)).transpose()?.unwrap_or_default();
+    for list in &lists {
+        rules.update(list);
+    }
+    status.ignored_in = (lists.is_empty() && read(file).is_ok_and(|pem| revocations::has_list(&pem))).then(|| file.to_owned());
+    let builder = WebPkiClientVerifier::builder_with_provider(roots, provider).with_crls(lists);
     let builder = match tls.client_auth {
         ClientAuth::Required => builder,
         ClientAuth::Optional | ClientAuth::None => builder.allow_unauthenticated(),
     };
-    let verifier = builder.build().map_err(|_| TlsError::NoCertificate { file: file.to_owned() })?;
+    let verifier = builder.build().map_err(|error| match (error, &tls.client_crl) {
+        (VerifierBuilderError::InvalidCrl(_), Some(file)) => TlsError::RevocationList { file: file.clone() },
+        _ => TlsError::NoCertificate { file: file.to_owned() },
+    })?;
     Ok(Some(verifier))
 }
 

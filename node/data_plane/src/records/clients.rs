@@ -3,6 +3,7 @@
 //! A client is identified by its name, so if two nodes create the same client during a network partition, the result is one client. The id
 //! of an API key is random, or derived from the command's `Idempotency-Key`, so that a retried command creates only one key.
 
+pub(crate) mod accounts;
 mod changes;
 pub mod import;
 mod public_keys;

@@ -1,12 +1,24 @@
-//! Revokes browser login sessions on all nodes, using the same kind of replicated record as a token revocation.
+//! Ends browser login sessions and cached answers on all nodes, using the same kind of replicated record as a token revocation.
 
 use super::{RecordWriteError, ReplicatedRecords};
-use actors::credentials::session::SessionMark;
+use actors::credentials::{forgotten::ForgetOrder, record_content::to_json, session::SessionMark};
 use bytes::Bytes;
-use cluster::replica::{Record, RecordEdit, RecordKind, RecordRefusal};
+use cluster::replica::{Record, RecordEdit, RecordId, RecordKind, RecordRefusal};
 use std::sync::Arc;
 
 impl ReplicatedRecords {
+    /// Tells all nodes to forget what issuers and authorisation services have said about the callers with these names. Blocks.
+    pub fn forget_answers(&self, names: &[&str], author: &Arc<str>) -> Result<Vec<Record>, RecordWriteError> {
+        let edit = |name: &&str| RecordEdit {
+            id: RecordId::of(RecordKind::REVOKED_TOKEN, format!("\0forget {name}").as_bytes()),
+            kind: RecordKind::REVOKED_TOKEN,
+            author: author.clone(),
+            groups: vec![(1, to_json(&ForgetOrder { forget: name.to_string(), nonce: u32::from_le_bytes(self.chance()) }))],
+            end: false,
+        };
+        self.write(names.iter().map(edit).collect())
+    }
+
     /// Revokes the browser login sessions of `provider` that `mark` selects. Returns the records to replicate to peers. Blocks.
     ///
     /// Each logout takes a record, and any user can sign in and out without limit. Once the space for revocations is full, all sessions of

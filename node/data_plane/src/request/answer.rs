@@ -1,5 +1,7 @@
 //! Answers a request without asking a service.
 
+pub(super) mod account;
+mod account_turns;
 pub(super) mod caller_body;
 pub(super) mod early_answer;
 pub mod enqueue;

@@ -10,7 +10,7 @@ use crate::{
     protocol::{
         caller_address::{AddressText, ConnectionFacts},
         head_checks::CheckedHead,
-        tls::ServerTls,
+        tls::{ClientChain, ServerTls},
     },
     request::{Rejection, connection_timer::ConnectionTimer, environment::RequestEnvironment, rejection::ResponseCut},
 };
@@ -52,6 +52,7 @@ pub(crate) struct TlsSession {
     pub(crate) version: &'static str,
     /// The client certificate, verified in this handshake or in the one whose session it resumes.
     pub(crate) certificate: Option<Box<ShownCertificate>>,
+    pub(crate) chain: Option<Box<ClientChain>>,
 }
 
 /// The properties of a connection that influence how its requests are handled.
@@ -133,7 +134,13 @@ impl ConnectionContext {
             peer: address,
             address,
             address_text: crate::protocol::caller_address::address_text(address.ip().to_canonical()),
-            tls: tls.map(|server| TlsSession { server, server_name: server_name.map(Into::into), version: "1.3", certificate: None }),
+            tls: tls.map(|server| TlsSession {
+                server,
+                server_name: server_name.map(Into::into),
+                version: "1.3",
+                certificate: None,
+                chain: None,
+            }),
             timer: Arc::new(ConnectionTimer::new(environment.world.clone())),
             requests: AtomicU64::new(0),
             wrong_keys: AtomicU32::new(0),

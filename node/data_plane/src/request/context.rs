@@ -23,6 +23,7 @@ use crate::{
         response_body::ResponseError,
         sampling::Sampled,
         send::{
+            caller_tokens::CallerTokens,
             forward::{self, Attempts, Caller, ForwardContext},
             prepare::PreparedForward,
         },
@@ -60,6 +61,7 @@ pub struct RequestContext {
     pub(crate) accepted_by: Option<u32>,
     /// All providers that have accepted the caller, on a route with a cache or a queue.
     pub(super) accepted_callers: Vec<AcceptedCaller>,
+    pub(super) caller_tokens: Option<Arc<CallerTokens>>,
     /// Edits to the response headers that an external service or the browser login has asked for, such as a renewed cookie.
     pub(crate) service_edits: Vec<HeaderEdit>,
     /// Whether the caller has more to send of a body that is not read.
@@ -89,6 +91,7 @@ impl RequestContext {
                 page_origin: None,
                 accepted_by: None,
                 accepted_callers: Vec::new(),
+                caller_tokens: None,
                 service_edits: Vec::new(),
                 has_unread_body: false,
                 is_guessing: false,
@@ -150,7 +153,7 @@ impl RequestContext {
         if self.report.tracing.is_some() && forward::is_call(prepared.to.service(), &prepared.request, self.is_h1()) {
             self.report.trace_call(&prepared.request.path);
         }
-        let Self { connection, report, attempts, interims, .. } = self;
+        let Self { connection, report, attempts, interims, caller_tokens, .. } = self;
         ForwardContext {
             world: &connection.environment.world,
             started: report.started,
@@ -158,6 +161,7 @@ impl RequestContext {
             trace: report.told_trace(),
             caller: Some(Caller { connection, version: report.version, method: &report.method, client_ip: &report.client_ip, report }),
             interims: interims.as_ref(),
+            caller_tokens: caller_tokens.as_ref(),
             attempts,
         }
     }

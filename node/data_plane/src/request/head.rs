@@ -168,6 +168,9 @@ pub(super) fn check<'a>(
         transparency::require_route(&checked, parts, arrival)?;
     }
     hooks.head_checked(&checked);
+    if hooks.is_certificate_revoked() {
+        return Err(Rejection::revoked_certificate());
+    }
     // A trusted proxy shares its connections among callers, so its TLS server name is not that of the request's host.
     if !checked.origin.is_from_trusted_proxy() {
         connection.check_host(&checked.head)?;

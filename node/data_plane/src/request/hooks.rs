@@ -37,7 +37,7 @@ use actors::{
     overload::Verdict,
 };
 use bytes::Bytes;
-use config::{Expression, Importance, Route, RoutingRequest, RoutingTable};
+use config::{Expression, Importance, Route, RoutingRequest, RoutingTable, Secret};
 use http::{HeaderMap, request::Parts};
 use std::{
     borrow::Cow,
@@ -97,6 +97,11 @@ pub trait AdmitHooks {
         None
     }
 
+    /// Whether the caller's certificate has been revoked since the handshake.
+    fn is_certificate_revoked(&self) -> bool {
+        false
+    }
+
     /// Returns the registry of API keys. `None` where requests have no credentials.
     fn keys(&self) -> Option<&ApiKeyRegistry> {
         None
@@ -153,6 +158,9 @@ pub trait AdmitHooks {
     fn provider_accepted(&mut self, provider: &LiveProvider, _identity: &Arc<Identity>) {
         self.provider_tried(provider, identify::GRANTED, None);
     }
+
+    /// Offers the token that a provider has accepted, for services that exchange it.
+    fn token_accepted(&mut self, _provider: &LiveProvider, _identity: &Arc<Identity>, _token: impl FnOnce() -> Option<Secret>) {}
 
     /// Reports that an authentication provider cannot decide without waiting. `why` is the reason why a token is not accepted with the
     /// issuer's keys at hand.

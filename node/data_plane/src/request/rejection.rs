@@ -2,6 +2,7 @@
 //!
 //! `protocol/error_codes.rs` explains the error codes.
 
+mod account_refusal;
 mod body_fault;
 mod call_error;
 mod client_form;
@@ -13,7 +14,9 @@ mod operation_refusal;
 mod path_refusal;
 mod queue_refusal;
 
+pub(crate) use account_refusal::AccountRefusal;
 pub use credential_refusal::CredentialRefusal;
+use credential_refusal::REVOKED_CERTIFICATE;
 pub(crate) use cut_response::{CALLER_GONE, ResponseCut, caller_gone_status, response_error_code};
 pub(crate) use file_refusal::FileRefusal;
 pub(crate) use login_refusal::LoginRefusal;
@@ -134,6 +137,9 @@ pub enum Rejection {
     NoEndpoint,
     /// The service needs a token that could not be fetched.
     NoCredentials,
+    /// The service needs a token for the caller, and the caller has none that the issuer exchanges.
+    NotExchanged,
+    Account(AccountRefusal),
     /// The endpoint sent no valid response.
     BadGateway,
     /// The head of the endpoint's response is beyond shoal's limits.
@@ -281,6 +287,8 @@ impl Rejection {
             Self::NoOperation(allowed) if allowed.is_empty() => shape(StatusCode::NOT_FOUND, "E4043", "no operation has this path", 12),
             Self::NoOperation(_) => shape(StatusCode::METHOD_NOT_ALLOWED, "E4052", "path has other methods", 12),
             Self::Body(fault) => body_fault::kind(fault),
+            Self::NotExchanged => shape(StatusCode::FORBIDDEN, "E4301", "no token for the service", 7),
+            Self::Account(why) => why.kind(),
             Self::File(why) => why.kind(),
             Self::Login(why) => why.kind(),
             Self::Queue(why) => queue_refusal::kind(*why),
@@ -369,6 +377,8 @@ impl Rejection {
             Self::NoOperation(allowed) if allowed.is_empty() => "the API at this address has no operation with this path",
             Self::Body(fault) => return fault.to_string().into(),
             Self::Operation(why) => why.detail(),
+            Self::NotExchanged => "this address needs a token that its issuer exchanges for one of the service",
+            Self::Account(why) => why.detail(),
             Self::File(why) => why.detail(),
             Self::Login(why) => why.detail(),
             Self::Queue(why) => queue_refusal::detail(*why),
@@ -408,6 +418,7 @@ impl Rejection {
                 | Self::Call(CallRefusal::TooLarge | CallRefusal::TextTooLarge)
                 | Self::BodyTooSlow
                 | Self::CallerGone
+                | Self::Unidentified(AuthenticationRejection { why: Some(REVOKED_CERTIFICATE), .. })
         )
     }
 

@@ -1,5 +1,6 @@
 //! Builds requests for services, and sends them.
 
+pub(crate) mod caller_tokens;
 pub mod delivery;
 pub mod endpoint_cookie;
 pub(super) mod fallback;

@@ -71,7 +71,7 @@ impl AdminRequest<'_> {
         self.backend.replicate(&changed);
 
         let warning = content.plan().and_then(|plan| self.plan_warning(plan));
-        content.notes().warning = warning;
+        content.notes().warning = warning.into_iter().chain(content.notes().warning.take()).reduce(|one, other| format!("{one}; {other}"));
         let mut headers = vec![(header::ETAG, EntityTag::of(&clients::etag_content(&record)).header())];
         if status == StatusCode::CREATED
             && let Ok(location) = HeaderValue::try_from(content.path())
@@ -84,6 +84,18 @@ impl AdminRequest<'_> {
             headers.iter().cloned().fold(Reply::json(&content).status(status), |reply, (name, value)| reply.header(name, value))
         });
         Ok(reply.audited(changes))
+    }
+
+    /// Warns of the providers whose callers may have the client's name, and are not governed by its record.
+    pub(super) fn with_unreached_providers(&self, mut done: AppliedChange<ChangedClient>) -> AppliedChange<ChangedClient> {
+        let gateway = self.backend.gateway();
+        let providers = gateway.iter().flat_map(|gateway| &gateway.providers).filter(|it| !it.is_only_for_operators());
+        let names: Vec<_> = providers.filter(|it| it.has_outside_names() && it.clients.is_none()).map(|it| it.name.as_str()).collect();
+        done.reply.notes.warning = (!names.is_empty()).then(|| {
+            let names = names.join(", ");
+            format!("tokens and certificates with this name still pass as before at the providers {names}; they lack clients = \"records\"")
+        });
+        done
     }
 
     fn plan_warning(&self, plan: &str) -> Option<String> {

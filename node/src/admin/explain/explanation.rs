@@ -122,6 +122,8 @@ pub enum ExplainVerdict {
     },
     /// The route would serve static files, and has no service. Whether the file exists is not checked.
     Files,
+    /// The route would show or change the caller's own API keys.
+    Account,
     /// The listener itself would respond, with one of the built-in endpoints in its `serve`, such as a health check.
     Health,
     /// The outcome is unknown, because it depends on an external authentication service or a slow check of the credential.

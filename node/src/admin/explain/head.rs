@@ -72,7 +72,7 @@ fn endpoint_headers(admitted: &AdmittedRequest<'_>, target: &ForwardTarget<'_>, 
         }
     }
     let service = &target.to.service;
-    if service.credentials.as_ref().is_some_and(|credentials| credentials.tokens().is_some()) {
+    if service.credentials.as_ref().is_some_and(|credentials| credentials.tokens().is_some() || credentials.exchanger().is_some()) {
         let mut token = HeaderValue::from_static("token");
         token.set_sensitive(true);
         headers.entry(header::AUTHORIZATION).or_insert(token);

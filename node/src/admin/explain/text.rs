@@ -104,6 +104,7 @@ impl fmt::Display for ExplainVerdict {
             Self::Forward => f.write_str("would forward"),
             Self::Respond { status } => write!(f, "would respond {status}"),
             Self::Redirect { status, location } => write!(f, "would redirect {status} to {location}"),
+            Self::Account => f.write_str("would show or change the caller's own API keys"),
             Self::Files => f.write_str("would answer with a file, if there is one"),
             Self::Health => {
                 f.write_str("would answer by itself: the listener's `serve` has this path, or it is an ACME challenge or a login page")

@@ -61,6 +61,7 @@ fn has_new_file(served: &LiveProvider, draft: &GatewayConfig, shared: &SharedSta
         LiveAuthMethod::ApiKey
         | LiveAuthMethod::Certificate(_)
         | LiveAuthMethod::External(_)
+        | LiveAuthMethod::Introspection(_)
         | LiveAuthMethod::Webhook(_)
         | LiveAuthMethod::Login(_) => false,
     }

@@ -138,8 +138,9 @@ impl<'a> Replayer<'a> {
 
     /// Whether the provider `own` of this configuration gives the same result for every credential as `other` did.
     pub(super) fn verifies_alike(&self, own: &AuthProvider, other: &AuthProvider) -> bool {
-        let AuthProvider { header, query, cookie, stale_ok, method, name: _, plan: _, mode: _, forwards_key: _, place: _ } = own;
+        let AuthProvider { header, query, cookie, stale_ok, method, clients, name: _, plan: _, mode: _, forwards_key: _, place: _ } = own;
         (header, query, cookie, stale_ok, method) == (&other.header, &other.query, &other.cookie, &other.stale_ok, &other.method)
+            && *clients == other.clients
             && !self.outdated_providers.contains(&other.name)
     }
 
@@ -173,7 +174,7 @@ impl Outcome {
         match admission.map(|admitted| admitted.action) {
             Ok(ResolvedAction::Forward(target)) => Self::Forward { service: target.to.service.service.clone(), target: target.path },
             // Whether a file exists is not looked at.
-            Ok(ResolvedAction::Files) => Self::Answer { status: 200, location: None },
+            Ok(ResolvedAction::Files | ResolvedAction::Account(_)) => Self::Answer { status: 200, location: None },
             Ok(ResolvedAction::Respond(respond)) => Self::Answer { status: respond.status, location: None },
             Ok(ResolvedAction::Redirect(redirect, location)) => Self::Answer { status: redirect.status, location: Some(location) },
             Err(EarlyAnswer::RedirectToHttps { status, location }) => Self::Answer { status, location: Some(location) },

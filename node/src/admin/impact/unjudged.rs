@@ -35,6 +35,7 @@ fn route_parts(was: &Route, is: &Route) -> impl Iterator<Item = &'static str> {
         ),
         ("method", was.request.method != is.request.method),
         ("changes of bodies", bodies(was) != bodies(is)),
+        ("account", was.account() != is.account()),
         ("queue", serde_json::json!(was.enqueue) != serde_json::json!(is.enqueue)),
         ("processors", was.processors() != is.processors()),
         ("mirrors", was.mirrors() != is.mirrors()),

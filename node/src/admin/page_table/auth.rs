@@ -1,7 +1,7 @@
 //! The admin API paths for authentication providers, certificates, the tokens of operators, and the audit log.
 
 use super::{ADMINS, AdminPage, CLIENTS, GUARDED, LIST, NODE, ONCE, PageChanges, TOKENS, WAIT, delete, get, operations, post};
-use api::auth::{LogoutOrder, NewToken};
+use api::auth::{CallerToForget, LogoutOrder, NewToken};
 use config::AdminRole;
 
 pub(super) fn pages() -> Vec<AdminPage> {
@@ -22,6 +22,17 @@ pub(super) fn pages() -> Vec<AdminPage> {
             })
             .parameters(WAIT)
             .body::<LogoutOrder>()]),
+            ..CLIENTS
+        },
+        AdminPage {
+            path: "/v1/auth/forget",
+            operations: operations([post(
+                "forgetCaller",
+                "Drops cached introspections, decisions and exchanged tokens on all nodes.",
+                |request, _| request.forget_caller(),
+            )
+            .parameters(WAIT)
+            .body::<CallerToForget>()]),
             ..CLIENTS
         },
         AdminPage {

@@ -28,8 +28,24 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, found: &mut FoundProblems
     let admin = node.listeners.admin_tls.load_full();
     let shown = listeners.iter().filter_map(|settings| settings.tls.as_deref()).chain(admin.as_deref());
     let logins = || snapshot.providers.iter().filter_map(|live| live.method.login());
-    let of_logins = logins().filter_map(|login| login.certificate()).map(|(file, not_after)| (file, &[][..], not_after));
-    for (file, names, not_after) in shown.flat_map(|tls| tls.files()).chain(of_logins) {
+    let of_introspection = snapshot.providers.iter().filter_map(|live| live.method.introspector()?.certificate());
+    let of_exchanges = snapshot.services.iter().filter_map(|live| live.credentials.as_ref()?.exchanger()?.certificate());
+    let for_issuers = logins().filter_map(|login| login.certificate()).chain(of_introspection).chain(of_exchanges);
+    let for_issuers = for_issuers.map(|(file, not_after)| (file, &[][..], not_after));
+    for lists in shown.clone().map(|tls| &tls.revocations) {
+        if let Some((file, due)) = lists.next_update.as_ref().filter(|(_, due)| *due <= wall) {
+            let cause = format!("a newer list was due at {}; certificates that were revoked since then are accepted", format_date(*due));
+            found.add(ProblemKind::RevocationsOutdated, file.display(), cause);
+        }
+        if let Some(file) = &lists.ignored_in {
+            found.add(
+                ProblemKind::RevocationsOutdated,
+                file.display(),
+                "a list in `client_ca` is not used; name the file in `client_crl`, too",
+            );
+        }
+    }
+    for (file, names, not_after) in shown.flat_map(|tls| tls.files()).chain(for_issuers) {
         let subject = names.first().cloned().unwrap_or_else(|| file.display().to_string());
         let (file, end) = (file.display(), format_date(not_after));
         if not_after <= wall {
@@ -46,6 +62,9 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, found: &mut FoundProblems
     }
 
     for live in snapshot.providers.iter() {
+        if let Some(cause) = live.method.introspector().and_then(|introspector| introspector.last_error()) {
+            found.add(ProblemKind::IntrospectionFailing, &live.provider.name, cause);
+        }
         if let Some(cause) = live.method.issuer().and_then(|issuer| issuer.status(wall).last_error) {
             found.add(ProblemKind::IssuerUnreachable, &live.provider.name, cause);
         }

@@ -164,13 +164,13 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
         stored: matches!(&*route.limits, [limit] if limit.backend == LimitBackend::Redis),
         services: match &route.action {
             RouteAction::Forward(forward) => forward.split.iter().map(|(service, _)| service.name.clone()).collect(),
-            RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files => Vec::new(),
+            RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files | RouteAction::Account(_) => Vec::new(),
         },
         answers: match &route.action {
             RouteAction::Respond(respond) => Some(respond.status),
             // The simulated disk has none of the folder's files.
             RouteAction::Files => Some(404),
-            RouteAction::Forward(_) | RouteAction::Redirect(_) => None,
+            RouteAction::Forward(_) | RouteAction::Redirect(_) | RouteAction::Account(_) => None,
         },
         headers,
         // A new value must give the caller a new bucket in each limit.

@@ -4,6 +4,7 @@
 //! Traefik and Envoy, in which the status decides. [`grpc_check`] implements Envoy's gRPC check, and [`opa_check`] that of Open Policy
 //! Agent. [`connections`] sends the checks. The service is on the same network, so it is never called through a proxy.
 
+mod cached;
 mod connections;
 mod grpc_check;
 mod header_edit;
@@ -16,6 +17,7 @@ pub(crate) use header_edit::{HeaderEdit, edit_headers};
 use super::AuthSetupError;
 use crate::{
     outbound::{
+        answer_cache::AnswerCache,
         http_client::{HttpClientError, parse_url},
         upstream::{OutageHistory, PrivateConnections, Upstream, Upstreams},
     },
@@ -23,7 +25,7 @@ use crate::{
     telemetry::log,
     world::address_guard::ConnectingPart,
 };
-use actors::credentials::identity::Identity;
+use actors::credentials::{forgotten::ForgottenAnswers, identity::Identity};
 use bytes::Bytes;
 use cluster::{World, lock};
 use config::{EndpointProtocol, ExternalAuthPolicy, ExternalAuthProtocol, ProviderName};
@@ -59,6 +61,7 @@ pub struct ExternalAuth {
     is_failing: AtomicBool,
     outages: Mutex<OutageHistory>,
     has_logged_undefined: Once,
+    decisions: AnswerCache<Result<ExternalAccept, ExternalRefusal>>,
 }
 
 /// The description of a request that is sent to the external authorization service.
@@ -86,7 +89,7 @@ pub(crate) struct ExternalAuthRequest<'a> {
 }
 
 /// The external authorization service's answer for a request that it accepts.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ExternalAccept {
     pub(crate) caller: ToldCaller,
     /// Changes to the request headers that the endpoint receives.
@@ -96,13 +99,13 @@ pub(crate) struct ExternalAccept {
 }
 
 /// The caller's user name and groups, as the authorization service reports them in its response headers.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ToldCaller {
     pub(crate) user: Option<Arc<str>>,
     pub(crate) groups: Vec<Arc<str>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum ExternalRefusal {
     /// The authorization service refuses the request, and the caller gets this response.
     Refused(RefusedResponse),
@@ -168,10 +171,32 @@ impl ExternalAuth {
             is_failing: AtomicBool::new(false),
             outages: Mutex::default(),
             has_logged_undefined: Once::new(),
+            decisions: AnswerCache::default(),
         })
     }
 
-    pub(crate) async fn ask(&self, world: &Arc<dyn World>, asked: &ExternalAuthRequest<'_>) -> Result<ExternalAccept, ExternalRefusal> {
+    /// Returns the service's decision, and whether it was made for another request.
+    pub(crate) async fn decide(
+        &self,
+        world: &Arc<dyn World>,
+        asked: &ExternalAuthRequest<'_>,
+        forgotten: &ForgottenAnswers,
+    ) -> (Result<ExternalAccept, ExternalRefusal>, bool) {
+        let cache = self.policy.cache.as_ref().filter(|cache| !cache.ttl.is_zero());
+        let Some((ttl, key)) = cache.and_then(|cache| Some((cache.ttl, cached::key(&self.policy, asked)?))) else {
+            return (self.ask(world, asked).await, false);
+        };
+        let mut is_shared = true;
+        let call = async {
+            is_shared = false;
+            let answer = Box::pin(self.ask(world, asked)).await;
+            let reuse = cached::reuse(&answer, asked, ttl);
+            (answer, reuse)
+        };
+        (self.decisions.get_or_ask(key.as_ref(), forgotten, &**world, call).await, is_shared)
+    }
+
+    async fn ask(&self, world: &Arc<dyn World>, asked: &ExternalAuthRequest<'_>) -> Result<ExternalAccept, ExternalRefusal> {
         let judged = match tokio::time::timeout(self.policy.timeout, self.exchange(world, asked)).await {
             Ok(judged) => judged,
             Err(_elapsed) => {

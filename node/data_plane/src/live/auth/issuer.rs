@@ -130,6 +130,7 @@ impl Issuer {
                 let set = set.map_err(|why| AuthSetupError::Content { file: None, why: why.to_string() })?;
                 return Ok(unchanged.cloned().unwrap_or_else(|| Self::with_local_keys(name, policy, &[], set)));
             }
+            TokenKeySource::Introspection(_) => unreachable!("such a provider has no keys"),
             TokenKeySource::File(file) => (file, KeySet::parse as ReadKeys),
             TokenKeySource::PublicKey(file) => (file, KeySet::from_pem as ReadKeys),
         };
@@ -195,6 +196,10 @@ impl Issuer {
 
     pub(crate) fn name(&self) -> &ProviderName {
         &self.name
+    }
+
+    pub(super) fn access(&self) -> super::issuer_keys::IssuerAccess<'_> {
+        (&self.name, self.remote.as_ref().map(|remote| &remote.tls))
     }
 
     pub(super) fn verifier(&self) -> &TokenVerifier {
@@ -273,6 +278,7 @@ impl Issuer {
                 TokenKeySource::Discovery(url) | TokenKeySource::Configuration(url) | TokenKeySource::Url(url) => url.to_string(),
                 TokenKeySource::File(file) | TokenKeySource::PublicKey(file) => file.display().to_string(),
                 TokenKeySource::Secret(_) | TokenKeySource::Base64Secret(_) => "secret".to_string(),
+                TokenKeySource::Introspection(policy) => policy.issuer.to_string(),
                 TokenKeySource::Cluster => "cluster".to_string(),
             },
             fetched: state.as_ref().and_then(|state| state.refresh.fetched()),

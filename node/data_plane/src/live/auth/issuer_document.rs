@@ -1,9 +1,9 @@
 //! Parses the metadata that a token issuer publishes: its OpenID configuration, and how long its signing keys may be cached.
 
-use config::TokenIssuer;
+use config::{SecretPlace, TokenIssuer};
 use http::{HeaderMap, header};
 use serde_json::Value;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// The address of an issuer's configuration (OpenID Connect Discovery, section 4).
 pub(super) fn configuration_url(issuer: &str) -> String {
@@ -16,8 +16,7 @@ pub(crate) struct LoginEndpoints {
     pub(crate) token: String,
     pub(crate) userinfo: Option<String>,
     pub(crate) end_session: Option<String>,
-    /// Whether the issuer's token endpoint accepts the OAuth client secret by HTTP Basic authentication, as it does by default.
-    pub(crate) takes_basic: bool,
+    pub(crate) secret_in: SecretPlace,
     /// Whether the issuer's authorization responses have the `iss` parameter.
     pub(crate) names_issuer: bool,
 }
@@ -25,19 +24,18 @@ pub(crate) struct LoginEndpoints {
 impl LoginEndpoints {
     /// Reads the login endpoints from an OpenID configuration. `address` is the URL of that document.
     pub(super) fn read(issuer: &TokenIssuer, address: &str, document: &[u8]) -> Result<Self, String> {
-        let document = configuration_of(issuer, document)?;
+        let document = configuration_of(issuer, document, "its address into `discovery`")?;
         let optional = |name: &str| match document[name].as_str() {
             Some(url) if !is_as_safe(url, address) => Err(format!("its OpenID configuration has a `{name}` without https")),
             url => Ok(url.map(String::from)),
         };
         let required = |name: &str| optional(name)?.ok_or_else(|| format!("its OpenID configuration has no `{name}`"));
-        let methods = document["token_endpoint_auth_methods_supported"].as_array();
         Ok(Self {
             authorization: required("authorization_endpoint")?,
             token: required("token_endpoint")?,
             userinfo: optional("userinfo_endpoint")?,
             end_session: optional("end_session_endpoint")?,
-            takes_basic: methods.is_none_or(|methods| methods.contains(&"client_secret_basic".into())),
+            secret_in: secret_place(&document["token_endpoint_auth_methods_supported"]),
             names_issuer: document["authorization_response_iss_parameter_supported"] == true,
         })
     }
@@ -45,9 +43,23 @@ impl LoginEndpoints {
 
 /// Returns the address of the issuer's key set.
 pub(super) fn key_set_url(issuer: &TokenIssuer, address: &str, document: &[u8]) -> Result<String, String> {
-    let document = configuration_of(issuer, document)?;
+    let document = configuration_of(issuer, document, "the address of the keys into `jwks`")?;
     let url = document["jwks_uri"].as_str().ok_or("its OpenID configuration names no key set (`jwks_uri`)")?;
     if is_as_safe(url, address) { Ok(url.to_string()) } else { Err("its OpenID configuration names a key set without https".to_string()) }
+}
+
+/// Returns the issuer's introspection endpoint, and where it takes a client's secret.
+pub(super) fn introspection_endpoint(issuer: &TokenIssuer, address: &str, document: &[u8]) -> Result<(Arc<str>, SecretPlace), String> {
+    let document = configuration_of(issuer, document, "the introspection endpoint into `url`")?;
+    let url = document["introspection_endpoint"].as_str().filter(|url| is_as_safe(url, address));
+    let url = url.ok_or("its OpenID configuration has no `introspection_endpoint`, or one without https; write it into `url`")?;
+    let methods = document.get("introspection_endpoint_auth_methods_supported");
+    Ok((url.into(), secret_place(methods.unwrap_or(&document["token_endpoint_auth_methods_supported"]))))
+}
+
+fn secret_place(methods: &Value) -> SecretPlace {
+    let takes_basic = methods.as_array().is_none_or(|methods| methods.contains(&"client_secret_basic".into()));
+    if takes_basic { SecretPlace::Header } else { SecretPlace::Body }
 }
 
 /// Whether a URL in a document is as secure as the document's own: one that came over TLS must not lead to a URL without TLS.
@@ -55,7 +67,8 @@ fn is_as_safe(url: &str, of_document: &str) -> bool {
     url.starts_with("https://") || of_document.starts_with("http://") && url.starts_with("http://")
 }
 
-fn configuration_of(issuer: &TokenIssuer, document: &[u8]) -> Result<Value, String> {
+/// `remedy` says which setting helps if the configuration is not below the name of its issuer.
+fn configuration_of(issuer: &TokenIssuer, document: &[u8], remedy: &str) -> Result<Value, String> {
     let document: Value = serde_json::from_slice(document).map_err(|error| format!("its OpenID configuration is not JSON: {error}"))?;
     let is_expected = |named: &str| match issuer {
         TokenIssuer::Any => true,
@@ -67,7 +80,7 @@ fn configuration_of(issuer: &TokenIssuer, document: &[u8]) -> Result<Value, Stri
         Some(named) => {
             let named: String = named.chars().take(200).collect();
             Err(format!(
-                "it calls itself `{}`, and so do its tokens; write that into `issuer`. If the configuration is not below that name, a login needs its address in `discovery`",
+                "it calls itself `{}`, and so do its tokens; write that into `issuer`. If the configuration is not below that name, write {remedy}",
                 named.escape_debug()
             ))
         }

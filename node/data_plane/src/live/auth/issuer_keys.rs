@@ -196,28 +196,31 @@ async fn fetch_keys(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys,
         (None, _) => source.to_string(),
         (Some(_), Some(url)) => url,
         (Some(address), None) => {
-            let (document, _) = get(&task.outbound, issuer, &address).await?;
+            let (document, _) = get(&task.outbound, issuer.access(), &address).await?;
             let url = issuer_document::key_set_url(&policy.issuer, &address, &document)?;
             remote.lock().key_set_url = Some(url.clone());
             url
         }
     };
-    let (source, lifetime) = get(&task.outbound, issuer, &url).await?;
+    let (source, lifetime) = get(&task.outbound, issuer.access(), &url).await?;
     Ok(FetchedKeys { source, lifetime, by: None })
 }
 
+/// The provider for which an issuer is asked, and the CAs of that issuer.
+pub(super) type IssuerAccess<'a> = (&'a config::ProviderName, Option<&'a crate::protocol::tls::UpstreamTls>);
+
 pub(super) async fn send(
     outbound: &Outbound,
-    issuer: &Issuer,
+    (provider, tls): IssuerAccess<'_>,
     mut request: Request<Full<Bytes>>,
     within: Duration,
 ) -> Result<HttpResponse, String> {
     request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("shoal"));
     let options = FetchOptions {
         protocol: EndpointProtocol::Auto,
-        tls: issuer.remote().map(|remote| &remote.tls),
+        tls,
         proxy: &outbound.proxy,
-        name_servers: &outbound.upstreams.name_servers.for_part(ConnectingPart::Provider(issuer.name().clone())),
+        name_servers: &outbound.upstreams.name_servers.for_part(ConnectingPart::Provider(provider.clone())),
         within,
         body: BodyLimit::Whole(DOCUMENT_MAX),
     };
@@ -226,7 +229,7 @@ pub(super) async fn send(
 }
 
 /// Fetches a JSON document from a token issuer, such as its JWKS. Returns the body and how long it may be cached.
-pub(super) async fn get(outbound: &Outbound, issuer: &Issuer, url: &str) -> Result<(Vec<u8>, Option<Duration>), String> {
+pub(super) async fn get(outbound: &Outbound, issuer: IssuerAccess<'_>, url: &str) -> Result<(Vec<u8>, Option<Duration>), String> {
     let request = Request::get(url).header(header::ACCEPT, "application/json").body(Full::default());
     let response = send(outbound, issuer, request.map_err(|error| format!("`{url}` is not an address: {error}"))?, TIMEOUT).await?;
     if response.status != StatusCode::OK {

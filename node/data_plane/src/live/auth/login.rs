@@ -1,13 +1,11 @@
 //! The OpenID Connect client for browser logins. It fetches the issuer's configuration, exchanges authorization codes and refresh tokens
 //! for tokens, and gets the user's claims.
 
-mod client_proof;
 mod refreshes;
 mod token_answer;
 mod token_health;
 mod user_claims;
 
-pub(super) use client_proof::ClientProof;
 pub(crate) use refreshes::{RefreshOrder, RefreshingMember};
 
 use super::{
@@ -17,7 +15,7 @@ use super::{
 };
 use crate::{
     live::snapshot::SharedState,
-    outbound::{Outbound, upstream_credentials::post_form},
+    outbound::{Outbound, client_proof::ClientProof},
     telemetry::metrics::{LOGINS, Metrics},
 };
 use actors::credentials::{
@@ -28,7 +26,6 @@ use actors::credentials::{
 };
 use cluster::lock;
 use config::LoginPolicy;
-use http::header;
 use refreshes::Refreshes;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -130,7 +127,7 @@ impl LiveLogin {
     /// Returns the file of the certificate with which shoal authenticates to the issuer as an OAuth client, and when that certificate
     /// expires. `None` if it uses another method.
     pub fn certificate(&self) -> Option<(&Path, SystemTime)> {
-        if let ClientProof::Certificate(signer) = &self.proof { Some((&signer.file, signer.not_after)) } else { None }
+        self.proof.certificate()
     }
 
     pub fn name(&self) -> &str {
@@ -152,7 +149,7 @@ impl LiveLogin {
             return result.clone();
         }
         let address = self.policy.discovery.as_deref().map_or_else(|| configuration_url(&self.policy.issuer), String::from);
-        let fetched = issuer_keys::get(outbound, &self.issuer, &address).await;
+        let fetched = issuer_keys::get(outbound, self.issuer.access(), &address).await;
         let fetched = fetched.and_then(|(document, _)| LoginEndpoints::read(&self.policy.tokens.issuer, &address, &document));
         let (kept, result) = match (fetched, known.take()) {
             (Ok(endpoints), _) => (ENDPOINTS_KEPT, Ok(Arc::new(endpoints))),
@@ -221,26 +218,24 @@ impl LiveLogin {
             GrantError::Failed(why)
         };
         let endpoints = self.endpoints(outbound).await?;
-        let proof = self.proof.show(&self.policy.client_id, &endpoints, world).await.map_err(client_fault)?;
+        let proof = self.proof.show(&self.policy.client, &endpoints.token, endpoints.secret_in, world).await.map_err(client_fault)?;
         let scope = self.policy.scopes.join(" ");
         let mut form = fields.to_vec();
-        form.extend(proof.fields.iter().map(|(name, value)| (*name, value.as_str())));
         // Azure AD B2C sends a refresh token only if this request asks for it, too. The names of its user flows begin like this.
         if endpoints.token.to_ascii_lowercase().contains("b2c_1") {
             form.push(("scope", &scope));
         }
-        let mut request = post_form(&endpoints.token, &form).map_err(|error| format!("the token endpoint is not an address: {error}"))?;
-        request.headers_mut().extend(proof.authorization.clone().map(|value| (header::AUTHORIZATION, value)));
+        let request = proof.post(&endpoints.token, &form).map_err(|error| format!("the token endpoint is not an address: {error}"))?;
 
         let timeout = if kind == GrantKind::Code { TIMEOUT } else { REFRESH_TIMEOUT };
-        let response = issuer_keys::send(outbound, &self.issuer, request, timeout).await?;
+        let response = issuer_keys::send(outbound, self.issuer.access(), request, timeout).await?;
         let answer = TokenAnswer::new(response.status, &response.body);
         let grant = answer.grant(kind, world.wall_time()).map_err(|fault| {
             let sent = fields.iter().filter(|(name, _)| ["code", "refresh_token"].contains(name)).map(|(_, value)| *value);
             let why = answer.describe(sent.chain(proof.secret.as_deref()));
             match fault {
                 TokenFault::Refused => GrantError::Refused(why),
-                TokenFault::ClientRefused => client_fault(why),
+                TokenFault::ClientRefused => client_fault(why + proof.advice()),
                 TokenFault::Outage => GrantError::Failed(why),
             }
         })?;

@@ -103,6 +103,7 @@ pub enum LiveAction {
     Redirect(Box<RedirectAction>),
     Respond(Arc<DirectResponse>),
     Files,
+    Account(Arc<config::AccountPolicy>),
 }
 
 #[derive(Clone)]
@@ -396,6 +397,7 @@ impl LiveAction {
             RouteAction::Redirect(redirect) => Self::Redirect(redirect.clone()),
             RouteAction::Respond(respond) => Self::Respond(respond.clone()),
             RouteAction::Files => Self::Files,
+            RouteAction::Account(account) => Self::Account(account.clone()),
             RouteAction::Forward(forward) => {
                 Self::Forward(LiveForward { split: LiveDestination::sides(route, has_fallback, services), sticky: forward.sticky.clone() })
             }

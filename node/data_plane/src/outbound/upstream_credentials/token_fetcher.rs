@@ -6,14 +6,17 @@ use super::{
     token_response::{IssuedToken, TokenError, read_token},
 };
 use crate::{
-    outbound::http_client::{BodyLimit, FetchOptions, ProxySettings, fetch},
+    outbound::{
+        client_proof::read_assertion,
+        http_client::{BodyLimit, FetchOptions, ProxySettings, fetch},
+    },
     protocol::tls::{TlsError, UpstreamTls},
     telemetry::log,
     world::resolve::NameServers,
 };
 use actors::runtime::background_task::BackgroundTask;
-use cluster::{BoxFuture, World, offload};
-use config::{EndpointProtocol, Secret, ServiceName, WorkloadIdentity};
+use cluster::{BoxFuture, World};
+use config::{EndpointProtocol, Secret, ServiceName};
 use serde_json::Value;
 use std::{
     convert::Infallible,
@@ -25,7 +28,7 @@ use std::{
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest response that is read. Tokens with many claims have some kilobytes.
-const RESPONSE_MAX: usize = 64 * 1024;
+pub(super) const RESPONSE_MAX: usize = 64 * 1024;
 
 /// Fetches the tokens of a service for as long as it is configured.
 pub(crate) struct TokenTask {
@@ -96,7 +99,9 @@ impl TokenFetcher<'_> {
     async fn fetch(&self, tls: Result<Option<Arc<UpstreamTls>>, TlsError>) -> Result<IssuedToken, TokenError> {
         let grant = self.tokens.grant();
         let assertion = match grant {
-            TokenGrant::WorkloadIdentity(identity) => self.read_assertion(identity).await?,
+            TokenGrant::WorkloadIdentity(identity) => {
+                Secret::new(read_assertion(identity.token_file_in_effect(), self.world).await.map_err(TokenError::soon)?)
+            }
             TokenGrant::OAuth(_) | TokenGrant::ManagedIdentity(_) => Secret::new(""),
         };
         let request = grant.request(&assertion).map_err(|error| TokenError::soon(format!("the request cannot be written: {error}")))?;
@@ -122,16 +127,5 @@ impl TokenFetcher<'_> {
             let secrets = grant.secrets().into_iter().chain([&assertion]).filter(|secret| !secret.reveal().is_empty());
             TokenError { what: secrets.fold(error.what, |what, secret| what.replace(secret.reveal(), "••••")), ..error }
         })
-    }
-
-    async fn read_assertion(&self, identity: &WorkloadIdentity) -> Result<Secret, TokenError> {
-        let (disk, file) = (self.world.disk(), identity.token_file_in_effect().to_owned());
-        let unreadable = |why: &str| TokenError::soon(format!("{} cannot be used: {why}", identity.token_file_in_effect().display()));
-        let content = offload(self.world, move || disk.read(&file)).await.map_err(|error| unreadable(&error.to_string()))?;
-        let text = String::from_utf8(content).map_err(|_| unreadable("it is not text"))?;
-        match text.trim() {
-            "" => Err(unreadable("it is empty")),
-            token => Ok(Secret::new(token)),
-        }
     }
 }

@@ -1,9 +1,9 @@
 //! Builds the HTTP requests that fetch access tokens, following the OAuth standards and Microsoft's documentation.
 
-use crate::protocol::request_target::push_encoded;
+use crate::{outbound::client_proof::ShownProof, protocol::request_target::push_encoded};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use config::{ManagedIdentity, OAuthClient, Secret, SecretPlace, TokenParameter, UpstreamCredentials, WorkloadIdentity};
+use config::{ManagedIdentity, OAuthClient, Secret, TokenParameter, UpstreamCredentials, WorkloadIdentity};
 use http::{HeaderValue, Request, header};
 use http_body_util::Full;
 use std::path::Path;
@@ -20,7 +20,7 @@ impl TokenGrant {
     /// Returns the grant by which these credentials get tokens, or `None` for credentials with a fixed value.
     pub(super) fn of(credentials: &UpstreamCredentials) -> Option<Self> {
         match credentials {
-            UpstreamCredentials::Basic { .. } | UpstreamCredentials::Header { .. } => None,
+            UpstreamCredentials::Basic { .. } | UpstreamCredentials::Header { .. } | UpstreamCredentials::Exchange(_) => None,
             UpstreamCredentials::Oauth2(client) => Some(Self::OAuth(client.clone())),
             UpstreamCredentials::AzureManagedIdentity(identity) => Some(Self::ManagedIdentity(identity.clone())),
             UpstreamCredentials::AzureWorkloadIdentity(identity) => Some(Self::WorkloadIdentity(identity.clone())),
@@ -86,22 +86,10 @@ fn client_credentials(client: &OAuthClient) -> http::Result<Request<Full<Bytes>>
     }
     let further = client.parameters.iter().map(|(name, value)| (&**name, parameter_text(value)));
     fields.extend(further.filter(|(name, _)| *name != "grant_type"));
-    match client.secret_in {
-        SecretPlace::Body => {
-            fields.extend([("client_id", &*client.client_id), ("client_secret", client.client_secret.reveal())]);
-            post_form(&client.token_url, &fields)
-        }
-        SecretPlace::Header => {
-            let mut request = post_form(&client.token_url, &fields)?;
-            // Section 2.3.1 has both parts escaped before they are joined.
-            let login = basic_authorization(&encoded(&client.client_id), &encoded(client.client_secret.reveal()));
-            request.headers_mut().insert(header::AUTHORIZATION, login);
-            Ok(request)
-        }
-    }
+    ShownProof::of_secret(&client.client_id, &client.client_secret, client.secret_in).post(&client.token_url, &fields)
 }
 
-fn parameter_text(parameter: &TokenParameter) -> &str {
+pub(super) fn parameter_text(parameter: &TokenParameter) -> &str {
     match parameter {
         TokenParameter::Plain(text) => text,
         TokenParameter::Secret(secret) => secret.reveal(),
@@ -128,14 +116,8 @@ fn managed_identity(identity: &ManagedIdentity) -> http::Result<Request<Full<Byt
 /// Builds a client credentials request for Entra ID that uses a federated credential instead of a client secret.
 fn federated_token(identity: &WorkloadIdentity, assertion: &Secret) -> http::Result<Request<Full<Bytes>>> {
     let url = format!("{}/{}/oauth2/v2.0/token", identity.authority_in_effect().trim_end_matches('/'), encoded(&identity.tenant));
-    let fields = [
-        ("grant_type", "client_credentials"),
-        ("client_id", &*identity.client_id),
-        ("scope", &identity.scopes.join(" ")),
-        ("client_assertion_type", "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"),
-        ("client_assertion", assertion.reveal()),
-    ];
-    post_form(&url, &fields)
+    let fields = [("grant_type", "client_credentials"), ("scope", &identity.scopes.join(" "))];
+    ShownProof::of_assertion(&identity.client_id, assertion.reveal()).post(&url, &fields)
 }
 
 pub(crate) fn post_form(url: &str, fields: &[(&str, &str)]) -> http::Result<Request<Full<Bytes>>> {
@@ -168,6 +150,7 @@ pub(crate) fn secret_value(text: &str) -> Option<HeaderValue> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use config::SecretPlace;
     use http_body_util::BodyExt as _;
 
     /// Checks the method and URL, the headers and the body of a request, in this order.
@@ -232,7 +215,7 @@ mod tests {
             ca: None,
             from_environment: Default::default(),
         };
-        let form = "grant_type=client_credentials&client_id=1-2&scope=api%3A%2F%2Forders%2F.default\
+        let form = "grant_type=client_credentials&scope=api%3A%2F%2Forders%2F.default&client_id=1-2\
              &client_assertion_type=urn%3Aietf%3Aparams%3Aoauth%3Aclient-assertion-type%3Ajwt-bearer&client_assertion=a.b.c";
         check(TokenGrant::WorkloadIdentity(identity), ["POST https://login.test/contoso.test/oauth2/v2.0/token", "", form]).await;
     }

@@ -30,6 +30,14 @@ pub enum TlsError {
     Key {
         file: PathBuf,
     },
+    /// The key that signs assertions for an issuer is not an RSA key.
+    NotRsa {
+        file: PathBuf,
+    },
+    /// The file has no revocation list, or one that cannot be used.
+    RevocationList {
+        file: PathBuf,
+    },
     KeyMismatch {
         key: PathBuf,
         certificate: PathBuf,
@@ -98,6 +106,18 @@ impl fmt::Display for TlsError {
                 write!(f, "no TLS 1.2 suite in `ciphers` matches the key of certificate {certificate}: add one with {kind} in its name")
             }
             Self::NoCertificates => f.write_str("a listener with TLS needs at least one certificate"),
+            Self::NotRsa { file } => {
+                write!(
+                    f,
+                    "`{}` cannot be used: `client_certificate` needs an RSA key: openssl req -x509 -newkey rsa:2048 -nodes",
+                    file.display()
+                )
+            }
+            Self::RevocationList { file } => write!(
+                f,
+                "`{}` has to hold complete revocation lists of version 2, in PEM or DER; `openssl ca -gencrl` writes them if `crlnumber` is set",
+                file.display()
+            ),
             Self::NoClientCa => f.write_str("client_auth needs client_ca, the CAs that callers' certificates are checked against"),
             Self::ServerName { name } => write!(f, "{name:?} is not a name that a certificate can carry"),
             Self::Refused(error) => write!(f, "{error}"),

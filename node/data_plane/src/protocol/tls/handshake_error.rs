@@ -60,6 +60,8 @@ fn describe_caller_certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::ExpiredContext { not_after, .. } => format!("expired on {}", date(*not_after)),
         CertificateError::NotValidYetContext { not_before, .. } => format!("is not valid before {}", date(*not_before)),
+        CertificateError::Revoked => "or its CA is revoked by a list in `client_crl`".to_owned(),
+        CertificateError::UnknownRevocationStatus => "has a CA in its chain for which `client_crl` has no list".to_owned(),
         CertificateError::UnknownIssuer => "is from a CA that the listener does not trust".to_owned(),
         CertificateError::BadSignature => "is signed by another CA than the trusted one of that name".to_owned(),
         CertificateError::Other(other) if other.0.to_string() == "CaUsedAsEndEntity" => {

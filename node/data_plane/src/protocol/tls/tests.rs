@@ -77,6 +77,7 @@ fn listener(certificates: &[&str]) -> ListenerTls {
         version_min: TlsVersion::Tls12,
         client_auth: ClientAuth::None,
         client_ca: None,
+        client_crl: None,
     }
 }
 

@@ -19,14 +19,16 @@ use crate::{
     },
 };
 use actors::{credentials::identity::Identity, service::choice::Affinity};
-use config::{BalancePolicy, DirectResponse, RedirectAction, RouteRefusal, ValueTemplate, WHOLE_BODY_MAX};
+use config::{AccountPolicy, BalancePolicy, DirectResponse, RedirectAction, RouteRefusal, ValueTemplate, WHOLE_BODY_MAX};
 use http::{HeaderMap, HeaderValue, request::Parts, uri::PathAndQuery};
+use std::sync::Arc;
 
 /// The route's action for one request, with the redirect's `Location` or the service and path to forward to already chosen.
 pub enum ResolvedAction<'a> {
     Respond(&'a DirectResponse),
     Redirect(&'a RedirectAction, HeaderValue),
     Files,
+    Account(&'a Arc<AccountPolicy>),
     Forward(ForwardTarget<'a>),
 }
 
@@ -54,7 +56,7 @@ impl ResolvedAction<'_> {
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub(in crate::request) fn reads_body(&self) -> bool {
         match self {
-            Self::Forward(_) => true,
+            Self::Forward(_) | Self::Account(_) => true,
             Self::Respond(_) | Self::Redirect(..) | Self::Files => false,
         }
     }
@@ -80,6 +82,7 @@ pub(in crate::request) fn resolve<'a>(
         },
         LiveAction::Redirect(redirect) => ResolvedAction::Redirect(redirect, redirect::location(redirect, route, checked)?),
         LiveAction::Files => ResolvedAction::Files,
+        LiveAction::Account(account) => ResolvedAction::Account(account),
         LiveAction::Forward(_) => {
             let to = chosen.expect("a route that forwards has a service");
             let mut target = forward_target(live, to, checked, identity, parts, (arrival.uri, arrival.declared_length), hooks)?;

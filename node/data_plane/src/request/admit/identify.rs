@@ -32,11 +32,12 @@ use crate::{
         },
         rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
     },
-    telemetry::otlp::CallPurpose,
+    telemetry::{metrics::CACHED_DECISIONS, otlp::CallPurpose},
 };
 use actors::credentials::{
     api_keys::{KeyRefusal, RefusedApiKey, contains_api_key},
     claims::Claims,
+    client_link,
     identity::{AccessDenial, Client, Credential, Identity},
     session::SessionFault,
     token_verifier::TokenRefusal,
@@ -45,7 +46,7 @@ use actors::credentials::{
 use config::{AccessRules, AuthRule, CertificatePolicy};
 use credentials::{ShownRequest, apply_edits, query_without_credentials};
 use http::{header, request::Parts};
-use refusal::{IdentityRefusal, password_refusal, session_refusal, signature_refusal, token_refusal};
+use refusal::{IdentityRefusal, introspection_refusal, password_refusal, session_refusal, signature_refusal, token_refusal};
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -267,6 +268,7 @@ impl PendingIdentity {
     ) -> bool {
         let provider = &inquiry.providers[place];
         let answer = answer.and_then(|identity| {
+            let identity = if provider.provider.clients.is_some() { link_client(identity, provider, hooks)? } else { identity };
             hooks.caller_identified(&identity, false);
             if self.tally.checks_each() {
                 identity.check_access(inquiry.access).map_err(IdentityRefusal::Forbidden)?;
@@ -276,6 +278,7 @@ impl PendingIdentity {
         match &answer {
             Ok(identity) => {
                 hooks.provider_accepted(provider, identity);
+                hooks.token_accepted(provider, identity, || inquiry.request.accepted_token(provider, access_token.as_ref()));
                 self.moved_tokens.extend(access_token);
                 self.moved_tokens.extend(inquiry.route.and_then(|live| inquiry.request.moved_token(provider, live)));
                 self.moved_tokens.extend(signed_body::standard_id(&provider.provider, inquiry.request.parts));
@@ -322,6 +325,19 @@ impl PendingIdentity {
                     Ok(token) => {
                         let now = context.world().now();
                         issuer.verify_with_new_keys(&token, refusal, now, context.wall_time()).await.map_err(token_refusal)
+                    }
+                    Err(why) => Err(why),
+                },
+                (_, LiveAuthMethod::Introspection(introspector)) => match inquiry.request.token(provider) {
+                    Ok(token) => {
+                        let name = provider.provider.name.as_str();
+                        context.begin_call(CallPurpose::Authorize, name, &parts.headers);
+                        let outbound = &context.connection.environment.pages.outbound;
+                        let answer = Box::pin(introspector.ask(&token, request.checked.origin.client_ip, outbound)).await;
+                        let answer = answer.map_err(introspection_refusal);
+                        let has_failed = matches!(answer, Err(IdentityRefusal::ExternalUnavailable));
+                        context.end_call(name, answer.as_ref().err().map_or(GRANTED, IdentityRefusal::as_str), has_failed);
+                        answer
                     }
                     Err(why) => Err(why),
                 },
@@ -393,6 +409,13 @@ fn try_provider(provider: &LiveProvider, inquiry: &Inquiry<'_>, hooks: &mut impl
             },
             Err(why) => Err(why),
         },
+        LiveAuthMethod::Introspection(introspector) => match request.token(provider) {
+            Ok(token) => match introspector.known(&token, hooks.wall_time()) {
+                None => return Attempt::Waits(WaitReason::ExternalService),
+                Some(answer) => answer.map_err(introspection_refusal),
+            },
+            Err(why) => Err(why),
+        },
         LiveAuthMethod::Webhook(verifier) => match signed_body::read_head(verifier, request.parts, request.checked, hooks.wall_time()) {
             Ok(head) => match hooks.known_body() {
                 None => return Attempt::Waits(WaitReason::Body(head)),
@@ -408,6 +431,20 @@ fn try_provider(provider: &LiveProvider, inquiry: &Inquiry<'_>, hooks: &mut impl
             Err(why) => Err(why),
         },
     })
+}
+
+/// Applies `clients` of the provider to a caller that it has accepted.
+#[inline(never)]
+fn link_client(identity: Arc<Identity>, provider: &LiveProvider, hooks: &mut impl AdmitHooks) -> Result<Arc<Identity>, IdentityRefusal> {
+    if hooks.lacks_records() && provider.provider.uses_records() {
+        return Err(IdentityRefusal::Stale);
+    }
+    let identity = client_link::link(identity, &provider.provider, hooks.keys());
+    if let Err(why) = client_link::check(&identity.client) {
+        hooks.caller_identified(&identity, true);
+        return Err(IdentityRefusal::Unproven(CredentialRefusal::Client(why)));
+    }
+    Ok(identity)
 }
 
 fn identify_by_certificate(policy: &CertificatePolicy, hooks: &impl AdmitHooks) -> Result<Arc<Identity>, IdentityRefusal> {
@@ -484,8 +521,12 @@ async fn ask_service(
         private: &context.connection.private,
         received: context.wall_time(),
     };
-    let answer = service.ask(context.world(), &asked).await;
+    let (answer, is_shared) = service.decide(context.world(), &asked, &context.connection.environment.keys.issued.forgotten).await;
     match answer {
+        Ok(_) if is_shared => {
+            context.connection.environment.telemetry.metrics.counter(&CACHED_DECISIONS, &[name]).add(1);
+            context.end_call(name, "cached", false);
+        }
         Ok(_) => context.end_call(name, GRANTED, false),
         Err(ExternalRefusal::Refused(_)) => context.end_call(name, "refused", false),
         Err(ExternalRefusal::Unavailable) => context.end_call(name, "unavailable", true),

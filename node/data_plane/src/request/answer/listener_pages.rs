@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     live::{
-        snapshot::{LiveLimit, LiveRoute, Snapshot},
+        snapshot::{LiveLimit, LiveRoute},
         status::NodeStatus,
     },
     membership::limit_usage::{KeyUsageReport, LimitUsage},
@@ -82,7 +82,8 @@ pub struct ListenerPages {
     /// Sends requests to the issuers of logins.
     pub(in crate::request) outbound: Arc<Outbound>,
     limit_usage: Arc<LimitUsage>,
-    usage: Arc<Usage>,
+    pub(super) usage: Arc<Usage>,
+    pub(super) account_turns: super::account_turns::AccountTurns,
     limit_status_cache: LimitStatusCache,
     /// Updates the metrics whose values are counted elsewhere. Blocks.
     refresh_metrics: Box<dyn Fn() + Send + Sync>,
@@ -101,6 +102,7 @@ impl ListenerPages {
             outbound,
             limit_usage,
             usage,
+            account_turns: Default::default(),
             limit_status_cache: LimitStatusCache::default(),
             refresh_metrics: Box::new(refresh_metrics),
         }
@@ -203,7 +205,11 @@ pub(in crate::request) async fn serve_page(
             let identity = caller(checked, parts, context)?;
             let shown = match page {
                 ListenerPage::Usage => own_usage(&environment, checked, &identity).await?,
-                _ => limits(&environment, &context.snapshot, checked, parts, &identity).await,
+                _ => {
+                    let routes = context.snapshot.all_routes().filter(|live| !live.providers.is_empty());
+                    let counted = caller_limits(&environment, routes.map(|live| &**live), checked, parts, &identity);
+                    limits(&environment, counted, &identity).await
+                }
             };
             let mut response = page_response(shown, "application/json", &parts.method);
             response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("private, max-age=1"));
@@ -272,7 +278,7 @@ fn health_response(is_healthy: bool, method: &Method) -> Response<ResponseBody> 
     response
 }
 
-fn page_response(body: Bytes, content_type: &'static str, method: &Method) -> Response<ResponseBody> {
+pub(super) fn page_response(body: Bytes, content_type: &'static str, method: &Method) -> Response<ResponseBody> {
     let length = body.len();
     // On HTTP/2, nothing else removes the body of a response to `HEAD`.
     let mut response = Response::new(ResponseBody::whole(if method == Method::HEAD { Bytes::new() } else { body }));
@@ -340,22 +346,28 @@ async fn own_usage(environment: &RequestEnvironment, checked: &CheckedRequest<'_
     })
 }
 
-/// Builds the page `/ratelimit/status`: what a caller has left of each limit that counts it.
-async fn limits(
+/// Returns the limits of these routes that count a caller.
+pub(super) fn caller_limits<'r>(
     environment: &RequestEnvironment,
-    snapshot: &Snapshot,
+    routes: impl Iterator<Item = &'r LiveRoute>,
     checked: &CheckedRequest<'_>,
     parts: &Parts,
     identity: &Identity,
-) -> Bytes {
+) -> Vec<CallerLimit> {
     let now = environment.world.now();
     let mut seen = HashSet::new();
     let mut found = Vec::new();
-    for live in snapshot.all_routes().filter(|live| !live.providers.is_empty()) {
+    for live in routes {
         for limited in live.all_limits().filter(|limited| seen.insert(limited.limit.name.clone())) {
             found.extend(usage(environment, live, limited, checked, parts, identity, now));
         }
     }
+    found
+}
+
+/// Builds the page `/ratelimit/status`: what a caller has left of each limit that counts it.
+pub(super) async fn limits(environment: &RequestEnvironment, found: Vec<CallerLimit>, identity: &Identity) -> Bytes {
+    let now = environment.world.now();
     let caller = (identity.credential.clone(), found.iter().map(|limit| limit.key.parts().0).collect());
     if let Some(shown) = environment.pages.limit_status_cache.get(&caller, now) {
         return shown;
@@ -373,7 +385,7 @@ async fn limits(
 }
 
 /// A limit that counts a caller, with what this node knows of the caller's use.
-struct CallerLimit {
+pub(super) struct CallerLimit {
     name: String,
     allows: String,
     key: KeyHash,

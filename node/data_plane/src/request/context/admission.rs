@@ -8,6 +8,7 @@ use crate::{
         bans::{BanCaller, FoundBan},
         snapshot::{LiveProvider, LiveRoute, LiveService},
     },
+    outbound::upstream_credentials::SubjectToken,
     protocol::incoming_body::IncomingBody,
     request::{
         ExpressionUse, MatchedRequest,
@@ -23,6 +24,7 @@ use crate::{
         hooks::AdmitHooks,
         rejection::{CredentialRefusal, Rejection},
         sampling::{self, RoutedRequest},
+        send::caller_tokens::CallerTokens,
     },
     telemetry::{
         hints::Hint,
@@ -45,7 +47,7 @@ use actors::{
 };
 use api::outcomes::SubjectKind;
 use bytes::Bytes;
-use config::{Expression, Importance, Route, RoutingRequest, RoutingTable};
+use config::{Expression, Importance, Route, RoutingRequest, RoutingTable, Secret};
 use http::{HeaderMap, header, request::Parts};
 use std::{
     borrow::Cow,
@@ -114,6 +116,23 @@ impl AdmitHooks for RequestContext {
 
     fn client_certificate(&self) -> Option<&ShownCertificate> {
         self.connection.tls.as_ref()?.certificate.as_deref()
+    }
+
+    #[inline]
+    fn is_certificate_revoked(&self) -> bool {
+        let connection = &*self.connection;
+        let Some(chain) = connection.tls.as_ref().and_then(|tls| tls.chain.as_deref()) else { return false };
+        connection.listener.settings.load().tls.as_ref().is_some_and(|tls| tls.has_revoked(chain))
+    }
+
+    #[inline]
+    fn token_accepted(&mut self, provider: &LiveProvider, identity: &Arc<Identity>, token: impl FnOnce() -> Option<Secret>) {
+        if self.snapshot.exchanges_tokens
+            && let Some(token) = token()
+        {
+            let subject = SubjectToken { provider: provider.provider.clone(), token, identity: identity.clone() };
+            CallerTokens::add(&mut self.caller_tokens, subject, &self.connection.environment);
+        }
     }
 
     fn keys(&self) -> Option<&ApiKeyRegistry> {

@@ -11,6 +11,8 @@ use std::borrow::Cow;
 pub enum CredentialRefusal {
     Key(KeyRefusal),
     Token(TokenRefusal),
+    /// The credential is valid, and its client is revoked or disabled.
+    Client(KeyRefusal),
     Password(PasswordRefusal),
     Signature(SignatureRefusal),
     Certificate(CertificateRefusal),
@@ -25,7 +27,7 @@ impl CredentialRefusal {
     /// Returns the `result` label of this refusal in metrics.
     pub(crate) fn as_str(&self) -> &'static str {
         match self {
-            Self::Key(why) => why.as_str(),
+            Self::Key(why) | Self::Client(why) => why.as_str(),
             Self::Token(why) => why.as_str(),
             Self::Password(PasswordRefusal::Malformed) => "malformed",
             Self::Password(_) => "wrong_password",
@@ -47,6 +49,7 @@ impl CredentialRefusal {
             Self::ForeignOrigin => {
                 Some("the cookie does not count: `Origin` is not the host's own, nor named in `cors.origins`".to_string())
             }
+            Self::Client(_) => Some(self.detail().into()),
             Self::Key(_) | Self::Password(_) => None,
         }
     }
@@ -54,9 +57,9 @@ impl CredentialRefusal {
     /// Whether the refused credential was valid at an earlier time.
     pub(super) fn has_ended(&self) -> bool {
         match self {
-            Self::Key(why) => *why != KeyRefusal::Unknown,
+            Self::Key(why) | Self::Client(why) => *why != KeyRefusal::Unknown,
             Self::Token(why) => matches!(why, TokenRefusal::Expired { .. }),
-            Self::Certificate(why) => *why == CertificateRefusal::Expired,
+            Self::Certificate(why) => matches!(why, CertificateRefusal::Expired | CertificateRefusal::Revoked),
             Self::Session(_, why) => !matches!(why, SessionFault::Missing | SessionFault::Damaged),
             Self::Password(_) | Self::Signature(_) | Self::ForeignOrigin => false,
         }
@@ -69,6 +72,8 @@ impl CredentialRefusal {
             Self::Key(KeyRefusal::Revoked) => "the API key was revoked",
             Self::Key(KeyRefusal::Expired) => "the API key has expired",
             Self::Key(KeyRefusal::Disabled) => "the API key is disabled",
+            Self::Client(KeyRefusal::Disabled) => "the client is disabled",
+            Self::Client(_) => "the client was revoked",
             Self::Token(why) => why.caller_text(),
             Self::Certificate(why) => why.caller_text(),
             Self::Password(PasswordRefusal::Malformed) => "the credentials are not a name and a password in the scheme Basic",
@@ -77,5 +82,15 @@ impl CredentialRefusal {
             Self::Session(..) => "the session is not valid any more; load the page again to sign in",
             Self::ForeignOrigin => "a cookie does not count for this request from a page of another origin",
         })
+    }
+}
+
+pub(super) const REVOKED_CERTIFICATE: CredentialRefusal = CredentialRefusal::Certificate(CertificateRefusal::Revoked);
+
+impl super::Rejection {
+    #[cold]
+    pub(in crate::request) fn revoked_certificate() -> Self {
+        let challenges = vec![http::HeaderValue::from_static("Certificate realm=\"shoal\"")];
+        Self::Unidentified(super::AuthenticationRejection { why: Some(REVOKED_CERTIFICATE), challenges })
     }
 }

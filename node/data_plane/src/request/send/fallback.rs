@@ -206,10 +206,12 @@ fn count_skipped(admitted: &AdmittedRequest<'_>, parts: &mut Parts, context: &Re
     }
 }
 
-/// Whether the service gets a key from the caller, and none from shoal.
+/// Whether the service gets a key from the caller and none from shoal, or a token that is only this caller's.
 fn has_callers_key(prepared: &PreparedForward<'_>, sent: &HeaderMap) -> bool {
     let keys = || KEY_HEADERS.into_iter().filter_map(|name| Some((name, prepared.request.headers.get(name)?)));
-    prepared.to.service().credentials.is_none() && keys().next().is_some() && keys().all(|(name, value)| sent.get(name) == Some(value))
+    let service = prepared.to.service();
+    service.service.token_exchange().is_some()
+        || service.credentials.is_none() && keys().next().is_some() && keys().all(|(name, value)| sent.get(name) == Some(value))
 }
 
 /// Returns why the request goes on to a fallback. `None` if the caller gets this answer.

@@ -22,7 +22,10 @@ pub(crate) use attempts::{Attempts, InFlightGuard};
 pub(crate) use call_body::CallBody;
 pub(crate) use upstream_request::{AttemptBody, UpstreamRequest};
 
-use super::outgoing::Outgoing;
+use super::{
+    caller_tokens::{self, CallerTokens},
+    outgoing::Outgoing,
+};
 use crate::{
     live::snapshot::LiveService,
     outbound::{
@@ -59,6 +62,7 @@ pub(crate) struct ForwardContext<'a> {
     pub(crate) caller: Option<Caller<'a>>,
     /// Where interim responses go, if a caller accepts any.
     pub(crate) interims: Option<&'a Arc<InterimResponses>>,
+    pub(crate) caller_tokens: Option<&'a Arc<CallerTokens>>,
     /// The record of the request's attempts. It must be kept until the body of the response has ended.
     pub(crate) attempts: &'a mut Attempts,
 }
@@ -77,7 +81,7 @@ pub(crate) struct Caller<'a> {
 impl<'a> ForwardContext<'a> {
     /// Creates the context for a request that the node sends on its own. Its deadlines count from now.
     pub(crate) fn own(world: &'a Arc<dyn World>, attempts: &'a mut Attempts) -> Self {
-        Self { world, started: world.now(), added: None, trace: None, caller: None, interims: None, attempts }
+        Self { world, started: world.now(), added: None, trace: None, caller: None, interims: None, caller_tokens: None, attempts }
     }
 
     fn interims(&self) -> Option<Arc<InterimResponses>> {
@@ -121,6 +125,11 @@ pub(crate) async fn forward(
         && !apart(|| tokens.wait_and_attach(&mut request.headers, &**context.world, deadlines.at_most(TOKEN_WAIT))).await
     {
         return Err(Rejection::NoCredentials);
+    }
+    if let Some(ServiceCredentials::Exchange(exchanger)) = &service.credentials {
+        // Longer than the exchange's own timeout, which records the failure.
+        let within = deadlines.at_most(2 * TOKEN_WAIT);
+        apart(|| caller_tokens::attach((exchanger, &service.service.name), context.caller_tokens, &mut request.headers, within)).await?;
     }
 
     let mut sample = LoadSample::begin(to, context);
@@ -198,6 +207,7 @@ fn note_acceptance(credentials: &ServiceCredentials, service: &LiveService, stat
             sent.get(name) == Some(value) && (name == header::AUTHORIZATION || is_key)
         }
         ServiceCredentials::Token { .. } => true,
+        ServiceCredentials::Exchange(_) => false,
     };
     match status.as_u16() {
         ..=399 => service.outcomes.refused_credentials.end(),

@@ -186,6 +186,7 @@ fn copied_request(
     let (copy, body) = body_copy(&environment.copies.memory);
     let body = request.show_body_to(Box::new(copy)).then_some(body);
     let copied = CopiedRequest {
+        caller_tokens: context.caller_tokens.clone(),
         environment: environment.clone(),
         snapshot: Arc::clone(&context.snapshot),
         live: context.report.route.clone()?,

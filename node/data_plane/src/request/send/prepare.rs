@@ -21,7 +21,7 @@ use crate::{
     },
 };
 use actors::credentials::identity::Identity;
-use config::DirectResponse;
+use config::{AccountPolicy, DirectResponse};
 use http::{HeaderValue, Method, Response, request::Parts, uri::PathAndQuery};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
@@ -31,6 +31,7 @@ pub(in crate::request) enum PreparedAction<'a> {
     Respond(&'a DirectResponse),
     Redirect(u16, HeaderValue),
     Files,
+    Account(&'a Arc<AccountPolicy>, IncomingBody),
     Forward(PreparedForward<'a>),
     /// The request is stored in the route's queue as its endpoint will get it.
     Enqueue(PreparedForward<'a>),
@@ -65,6 +66,7 @@ pub(in crate::request) fn action<'a>(
         ResolvedAction::Respond(respond) => PreparedAction::Respond(respond),
         ResolvedAction::Redirect(redirect, location) => PreparedAction::Redirect(redirect.status, location.clone()),
         ResolvedAction::Files => PreparedAction::Files,
+        ResolvedAction::Account(account) => PreparedAction::Account(account, body),
         ResolvedAction::Forward(_) => forward(admitted, parts, body, context),
     }
 }

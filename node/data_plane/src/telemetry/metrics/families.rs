@@ -182,6 +182,15 @@ families! {
     /// `too_old`, `too_new` or `wrong_signature` for a webhook; `stale` if this node has been disconnected from other nodes for too long to
     /// know whether the key is still valid.
     AUTH_DECISIONS: Counter, Count, "shoal_auth_decisions_total" { provider: Named(Provider), result: Fixed };
+    /// Requests to issuers about tokens, by result: `granted`, `refused` or `failed`. `throttled` counts those that were not sent, because
+    /// too many tokens were refused.
+    INTROSPECTIONS: Counter, Count, "shoal_introspections_total" { provider: Named(Provider), result: Fixed };
+    /// Decisions of external authorization services that were taken from the cache.
+    CACHED_DECISIONS: Counter, Count, "shoal_auth_cached_decisions_total" { provider: Named(Provider) };
+    /// Requests to issuers to exchange a caller's token, by result: `granted`, `refused` or `failed`.
+    TOKEN_EXCHANGES: Counter, Count, "shoal_token_exchanges_total" { service: Named(Service), result: Fixed };
+    /// API keys that callers have `created`, `rotated` or `revoked` on routes with `account`.
+    ACCOUNT_CHANGES: Counter, Count, "shoal_account_changes_total" { event: Fixed };
     /// Browser logins and their sessions, by result. `begun`, `completed` and `failed` count logins. `refreshed`, `refresh_refused` and
     /// `refresh_failed` count requests to the issuer to refresh a session. `ended` counts logouts.
     LOGINS: Counter, Count, "shoal_logins_total" { provider: Named(Provider), event: Fixed };

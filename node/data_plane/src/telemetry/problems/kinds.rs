@@ -73,6 +73,8 @@ kinds! {
     RefreshesFailing "refreshes_failing" Problem 0 "logins whose sessions cannot be refreshed" "requests";
     LoginFailing "login_failing" Problem 0 "hosts at which logins fail" "requests --reason E5311";
     IssuerUnreachable "issuer_unreachable" Problem 0 "providers whose issuer's keys cannot be fetched" "auth status";
+    IntrospectionFailing "introspection_failing" Problem 0 "providers whose issuer does not answer about tokens" "auth status";
+    RevocationsOutdated "revocations_outdated" Problem 0 "revocation lists that are outdated or not used" "certificates";
     ApiKeysRefused "api_keys_refused" Problem 0 "nodes that lack the pepper of some API keys" "keys list";
     RecordsFull "records_full" Problem 0 "record stores that are nearly full" "keys list";
     CertificateExpired "certificate_expired" Problem 0 "certificates that are missing or have expired" "certificates";
@@ -126,6 +128,7 @@ impl ProblemKind {
         Some(match self {
             ListenerFull | ListenerFailing | ListenerRefusing | ListenerSilent => SubjectKind::Listener,
             ProviderFailing | ProviderRefusing | IssuerUnreachable | ApplicationRefused | RefreshesFailing => SubjectKind::Provider,
+            IntrospectionFailing => SubjectKind::Provider,
             ServerErrors | RouteUnreached | RouteFailing | RouteRefusing | RecentServerError | SlowRequests => SubjectKind::Route,
             ServiceDown | ServiceEmpty | ServiceOverloaded | ServiceWasOverloaded | ServiceFailing | ServiceDrained => SubjectKind::Service,
             CredentialsFailing | CredentialsRefused | MethodsUnknown => SubjectKind::Service,

@@ -15,6 +15,14 @@ pub enum HeaderEdit {
 }
 
 impl HeaderEdit {
+    /// Returns the estimated memory. A value keeps the buffer alive that it was read into.
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::Remove(_) => size_of::<Self>(),
+            Self::Set(_, value) | Self::Add(_, value) | Self::AddIfAbsent(_, value) | Self::SetIfPresent(_, value) => 4_096 + value.len(),
+        }
+    }
+
     pub(crate) fn name(&self) -> &HeaderName {
         match self {
             Self::Remove(name) | Self::Set(name, _) | Self::Add(name, _) | Self::AddIfAbsent(name, _) | Self::SetIfPresent(name, _) => name,

@@ -7,7 +7,7 @@
 use super::{BODY_MAX, ExternalAccept, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers, refusal};
 use crate::{live::auth::external::LOGIN_REDIRECT, outbound::http_client::HttpResponse, protocol::request_target};
 use bytes::Bytes;
-use config::{ExternalAuthPolicy, ExternalAuthProtocol};
+use config::{ExternalAuthPolicy, ExternalAuthProtocol, RequestDetail};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
 
 /// Request headers that are not sent to the authorisation service unless the configuration lists them. They describe the body, which is not
@@ -74,6 +74,16 @@ pub(super) fn request(policy: &ExternalAuthPolicy, path: &str, asked: &ExternalA
         ("x-request-id", text(asked.request_id)),
     ] {
         headers.insert(name, value);
+    }
+    for detail in policy.cache.iter().flat_map(|cache| &cache.without) {
+        let names: &[&str] = match detail {
+            RequestDetail::Path => &["x-forwarded-uri", "x-original-uri", "x-original-url"],
+            RequestDetail::Method => &["x-forwarded-method", "x-original-method"],
+            RequestDetail::ClientIp => &["x-forwarded-for", "x-real-ip", "forwarded"],
+        };
+        for name in names {
+            headers.remove(*name);
+        }
     }
     request
 }

@@ -102,7 +102,7 @@ impl LiveLogin {
         if !claims.contains_key("exp") || claims.get("sub").and_then(Value::as_str).is_none_or(str::is_empty) {
             return Err(not_accepted("it lacks `sub` or `exp`").into());
         }
-        if claims.get("azp").is_some_and(|party| *party != *self.policy.client_id) {
+        if claims.get("azp").is_some_and(|party| *party != *self.policy.client.client_id) {
             return Err(not_accepted("it was issued to another application").into());
         }
         Ok(claims)
@@ -121,7 +121,7 @@ impl LiveLogin {
         let bearer = secret_value(&format!("Bearer {token}")).ok_or_else(|| "the access token cannot be sent in a header".to_string())?;
         let request = Request::get(url).header(header::AUTHORIZATION, bearer).header(header::ACCEPT, "application/json");
         let request = request.body(Full::default()).map_err(|error| format!("`{url}` is not an address: {error}"))?;
-        let response = issuer_keys::send(outbound, &self.issuer, request, TIMEOUT).await?;
+        let response = issuer_keys::send(outbound, self.issuer.access(), request, TIMEOUT).await?;
         let why = format!("{url} answers {} without the claims of this user as JSON", response.status.as_u16());
         match (response.status.as_u16(), serde_json::from_slice::<ClaimMap>(&response.body)) {
             (200, Ok(claims)) if claims.get("sub").is_some_and(|named| named == subject) => Ok(claims),

@@ -24,7 +24,7 @@ use actors::credentials::{
     session::SessionFault,
     token_verifier::TokenRefusal,
 };
-use config::{AuthMethod, AuthProvider, AuthRule, CorsOrigin, CorsPolicy, LimitMode, Route};
+use config::{AuthMethod, AuthProvider, AuthRule, CorsOrigin, CorsPolicy, LimitMode, Route, Secret};
 use http::{HeaderMap, HeaderValue, Method, header, request::Parts};
 use std::{borrow::Cow, sync::Arc, time::SystemTime};
 
@@ -71,6 +71,16 @@ impl<'a> ShownRequest<'a> {
             Some(token) => Ok(Cow::Owned(token.to_vec())),
             None => Ok(value),
         }
+    }
+
+    /// Returns the access token that a provider has accepted. `of_session` is the header in which a login forwards it.
+    pub(super) fn accepted_token(&self, provider: &LiveProvider, of_session: Option<&HeaderEdit>) -> Option<Secret> {
+        let token = match (&provider.provider.method, of_session) {
+            (AuthMethod::Token(_), _) => self.token(provider).ok()?,
+            (_, Some(HeaderEdit::Set(_, value) | HeaderEdit::AddIfAbsent(_, value))) => strip_bearer(value.as_bytes())?.into(),
+            _ => return None,
+        };
+        str::from_utf8(&token).ok().map(Secret::new)
     }
 
     pub(super) fn session(
@@ -219,7 +229,7 @@ fn public_host<'c>(checked: &'c CheckedRequest<'_>) -> &'c str {
 fn several(provider: &LiveProvider) -> IdentityRefusal {
     match provider.method {
         LiveAuthMethod::Basic(_) => password_refusal(PasswordRefusal::Malformed),
-        LiveAuthMethod::Token(_) => token_refusal(TokenRefusal::Malformed("there are several")),
+        LiveAuthMethod::Token(_) | LiveAuthMethod::Introspection(_) => token_refusal(TokenRefusal::Malformed("there are several")),
         LiveAuthMethod::ApiKey
         | LiveAuthMethod::External(_)
         | LiveAuthMethod::Webhook(_)
@@ -297,6 +307,7 @@ pub(crate) fn remove_credentials(headers: &mut HeaderMap, live: &LiveRoute, acce
 fn is_for(provider: &AuthProvider, authorization: &[u8]) -> bool {
     match provider.method {
         AuthMethod::ApiKey => strip_bearer(authorization).is_some(),
+        AuthMethod::Token(_) if provider.introspection().is_some() => !is_basic(authorization),
         // In any scheme, because some endpoints ignore it.
         AuthMethod::Token(_) => memchr::memchr_iter(b'.', authorization).nth(1).is_some(),
         AuthMethod::Basic { .. } => is_basic(authorization),

@@ -5,7 +5,7 @@ use super::{
     Attempt, WaitReason,
     credentials::ShownRequest,
     identify_by_certificate,
-    refusal::{IdentityRefusal, password_refusal, token_refusal},
+    refusal::{IdentityRefusal, introspection_refusal, password_refusal, token_refusal},
     signed_body,
 };
 use crate::{
@@ -16,7 +16,8 @@ use crate::{
     request::{AdmitHooks, CheckedRequest, CredentialRefusal, RequestContext},
     telemetry::request_sample::ProviderAnswer,
 };
-use config::{AuthProvider, Route};
+use actors::credentials::client_link;
+use config::{AuthProvider, ClientNames, Route};
 use http::request::Parts;
 use std::sync::Arc;
 
@@ -29,8 +30,14 @@ pub(in crate::request) fn answers_of_all_providers(
     context: &RequestContext,
 ) -> Vec<(Arc<AuthProvider>, ProviderAnswer)> {
     let request = ShownRequest::new(route, parts, checked);
-    let answer = |live: &Arc<LiveProvider>| (live.provider.clone(), ask(live, &request, context).unwrap_or_else(recorded_refusal));
-    context.snapshot.route_providers().iter().map(answer).collect()
+    let answer = |live: &LiveProvider| match ask(live, &request, context).unwrap_or_else(recorded_refusal) {
+        // A replay has no records.
+        ProviderAnswer::Accepted(caller) if live.provider.clients == Some(ClientNames::Records) => {
+            ProviderAnswer::Accepted(client_link::link(caller, &live.provider, context.keys()))
+        }
+        answer => answer,
+    };
+    context.snapshot.route_providers().iter().map(|live| (live.provider.clone(), answer(live))).collect()
 }
 
 fn ask(provider: &LiveProvider, request: &ShownRequest<'_>, context: &RequestContext) -> Result<ProviderAnswer, IdentityRefusal> {
@@ -50,6 +57,10 @@ fn ask(provider: &LiveProvider, request: &ShownRequest<'_>, context: &RequestCon
         LiveAuthMethod::Token(issuer) => match issuer.verify(&request.token(provider)?, wall) {
             Err(refusal) if issuer.may_have_new_keys(&refusal) => ProviderAnswer::Unknown,
             verified => ProviderAnswer::Accepted(verified.map_err(token_refusal)?),
+        },
+        LiveAuthMethod::Introspection(introspector) => match introspector.known(&request.token(provider)?, wall) {
+            None => ProviderAnswer::Unknown,
+            Some(answer) => ProviderAnswer::Accepted(answer.map_err(introspection_refusal)?),
         },
         LiveAuthMethod::Basic(passwords) => match passwords.check_remembered(&request.login(provider)?, wall) {
             None => ProviderAnswer::Unknown,
@@ -71,7 +82,7 @@ fn recorded_refusal(why: IdentityRefusal) -> ProviderAnswer {
         IdentityRefusal::Unproven(CredentialRefusal::Token(why)) => ProviderAnswer::TokenRefused(why),
         IdentityRefusal::Unproven(CredentialRefusal::Password(_)) => ProviderAnswer::PasswordRefused,
         IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin) => ProviderAnswer::ForeignOrigin,
-        IdentityRefusal::Unproven(CredentialRefusal::Signature(_) | CredentialRefusal::Certificate(_))
+        IdentityRefusal::Unproven(CredentialRefusal::Signature(_) | CredentialRefusal::Certificate(_) | CredentialRefusal::Client(_))
         | IdentityRefusal::Forbidden(_)
         | IdentityRefusal::Throttled(_)
         | IdentityRefusal::Stale

@@ -3,7 +3,7 @@
 
 use crate::{
     live::{
-        auth::{LiveAuthMethod, PasswordRefusal, RefusedResponse},
+        auth::{IntrospectionRefusal, LiveAuthMethod, PasswordRefusal, RefusedResponse},
         snapshot::LiveProvider,
     },
     request::rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
@@ -37,6 +37,13 @@ pub(super) fn token_refusal(refusal: TokenRefusal) -> IdentityRefusal {
     match refusal {
         TokenRefusal::NoKeys => IdentityRefusal::Stale,
         refusal => IdentityRefusal::Unproven(CredentialRefusal::Token(refusal)),
+    }
+}
+
+pub(super) fn introspection_refusal(refusal: IntrospectionRefusal) -> IdentityRefusal {
+    match refusal {
+        IntrospectionRefusal::Token(why) => token_refusal(why),
+        IntrospectionRefusal::Unavailable => IdentityRefusal::ExternalUnavailable,
     }
 }
 
@@ -107,6 +114,7 @@ impl IdentityRefusal {
             // These are sent without being asked for.
             Self::Unproven(CredentialRefusal::ForeignOrigin | CredentialRefusal::Certificate(_) | CredentialRefusal::Session(..)) => 1,
             Self::Unproven(CredentialRefusal::Token(TokenRefusal::Malformed(_))) => 2,
+            Self::ExternalUnavailable if knows_issuer => 12,
             Self::External(_) | Self::ExternalUnavailable => 3,
             Self::Unproven(CredentialRefusal::Key(KeyRefusal::Unknown)) => 4,
             Self::Unproven(CredentialRefusal::Password(_) | CredentialRefusal::Signature(_)) => 5,
@@ -115,14 +123,14 @@ impl IdentityRefusal {
                 // This provider would say the same of any token that is not its own.
                 TokenRefusal::Algorithm(_) if !knows_issuer => 7,
                 TokenRefusal::UnknownKey(_) | TokenRefusal::Signature if !knows_issuer => 8,
-                TokenRefusal::Tenant(_) => 9,
+                TokenRefusal::Tenant(_) | TokenRefusal::Inactive => 9,
                 TokenRefusal::Audience(_) | TokenRefusal::NoAudience(_) | TokenRefusal::ForGraph => 10,
                 TokenRefusal::Algorithm(_) | TokenRefusal::UnknownKey(_) | TokenRefusal::UnusedKey(_) | TokenRefusal::Signature => 11,
                 _ => 13,
             },
             // The credential may be right.
             Self::Stale | Self::Throttled(_) => 12,
-            Self::Unproven(CredentialRefusal::Key(_)) => 13,
+            Self::Unproven(CredentialRefusal::Key(_) | CredentialRefusal::Client(_)) => 13,
             Self::Forbidden(_) => 14,
         }
     }
@@ -148,7 +156,7 @@ impl IdentityRefusal {
                 }
                 Rejection::Unidentified(AuthenticationRejection { why: Some(why), challenges })
             }
-            Self::Forbidden(why) => forbidden(why, matches!(provider.method, LiveAuthMethod::Token(_)), access),
+            Self::Forbidden(why) => forbidden(why, matches!(provider.provider.method, AuthMethod::Token(_)), access),
             Self::Throttled(wait) => Rejection::LoginThrottled(wait),
             Self::Stale => Rejection::Stale,
             Self::External(response) => Rejection::External(response),

@@ -25,6 +25,7 @@ use crate::{
         Rejection, ResponseBody,
         environment::RequestEnvironment,
         send::{
+            caller_tokens::CallerTokens,
             forward::{AttemptBody, Attempts, ForwardContext},
             outgoing::{Outgoing, OwnRequest},
         },
@@ -68,6 +69,7 @@ pub(super) struct Fetch {
     /// The instant from which the fetch's deadlines count.
     pub(super) started: Instant,
     pub(super) interims: Option<Arc<InterimResponses>>,
+    pub(super) caller_tokens: Option<Arc<CallerTokens>>,
     pub(super) url_key: CacheKey,
     /// The cache key under which other requests wait for this fetch.
     pub(super) key: FetchKey,
@@ -180,7 +182,13 @@ impl Fetch {
         let to = Outgoing { route: &self.live, destination: &self.to, affinity: self.affinity };
         let trace = self.trace.as_ref();
         let interims = self.interims.as_ref();
-        let context = ForwardContext { started: self.started, trace, interims, ..ForwardContext::own(&self.environment.world, attempts) };
+        let context = ForwardContext {
+            started: self.started,
+            trace,
+            interims,
+            caller_tokens: self.caller_tokens.as_ref(),
+            ..ForwardContext::own(&self.environment.world, attempts)
+        };
         to.send(request, (&snapshot, &self.request_id), context).await
     }
 
@@ -399,7 +407,17 @@ impl Fetch {
     }
 
     fn fail(&mut self, rejection: Rejection, caller: &mut WaitingCaller) {
-        self.end(Err(if matches!(rejection, Rejection::FirstByteTimeout) { FetchFailure::TimedOut } else { FetchFailure::Error }));
+        match rejection {
+            // The issuer refuses this caller, which is no outage.
+            Rejection::NotExchanged => {
+                if let Some(stale) = &self.stale {
+                    self.environment.cache.store.remove(stale);
+                }
+                (self.lead, self.lease) = (None, None);
+            }
+            Rejection::FirstByteTimeout => self.end(Err(FetchFailure::TimedOut)),
+            _ => self.end(Err(FetchFailure::Error)),
+        }
         caller.end_attempt(self.now(), true);
         caller.send(Err(rejection));
     }

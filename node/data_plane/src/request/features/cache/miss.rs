@@ -274,6 +274,7 @@ impl<'a> Miss<'a> {
                 }
                 Ok(Some(respond::from_streamed(response, (!keeps_conditions).then_some(&self.conditions), &self.forward.request.method)))
             }
+            Err(Rejection::NotExchanged) => Err(Rejection::NotExchanged),
             Err(rejection) => self.stale_or(stale, rejection),
         }
     }
@@ -320,6 +321,7 @@ impl<'a> Miss<'a> {
             trace: self.context.told_trace().cloned(),
             started: self.now(),
             interims: None,
+            caller_tokens: self.context.caller_tokens.clone(),
             url_key: self.key.key,
             key: found.key,
             tags: self.tags.clone(),

@@ -93,7 +93,7 @@ async fn to_issuer(visit: &LoginVisit, used: &UsedLogin, session: Option<Session
     // OpenID Connect RP-Initiated Logout 1.0, section 2. What the operator has written takes precedence.
     let written: Vec<_> = policy.logout.parameters.iter().map(|(name, value)| (&**name, value.replace(DONE_PLACEHOLDER, &done))).collect();
     let query = url.split_once('?').map_or("", |(_, query)| query);
-    let mut parameters = vec![("client_id", &*policy.client_id), ("post_logout_redirect_uri", &done)];
+    let mut parameters = vec![("client_id", &*policy.client.client_id), ("post_logout_redirect_uri", &done)];
     parameters.extend(session.as_ref().and_then(|session| session.id_token.as_deref()).map(|token| ("id_token_hint", token)));
     parameters.retain(|(name, _)| !policy.logout.parameters.contains_key(*name) && query_values(query, name).next().is_none());
     parameters.extend(written.iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| (*name, value.as_str())));

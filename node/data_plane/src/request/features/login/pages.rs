@@ -168,7 +168,7 @@ async fn begin(visit: &LoginVisit, used: &UsedLogin, purpose: Purpose<'_>, conte
     let challenge = pending.challenge();
     let mut parameters = vec![
         ("response_type", "code"),
-        ("client_id", &policy.client_id),
+        ("client_id", &policy.client.client_id),
         ("redirect_uri", &callback),
         ("scope", &scope),
         ("state", &state),

@@ -82,6 +82,7 @@ async fn a_request_without_a_caller_is_forwarded_and_tried_again() {
         trace: None,
         caller: None,
         interims: None,
+        caller_tokens: None,
         attempts: &mut attempts,
     };
     let response = forward(&to, &mut request, context).await.expect("a response");

@@ -16,6 +16,7 @@ use crate::{
     request::{
         environment::RequestEnvironment,
         send::{
+            caller_tokens::CallerTokens,
             forward::{AttemptBody, Attempts, ForwardContext},
             later_span::LaterSpan,
             outgoing::{Outgoing, OwnRequest},
@@ -55,6 +56,7 @@ pub(super) struct Target {
 
 /// A copy of a request for mirroring, as the route's own service has received it.
 pub(super) struct CopiedRequest {
+    pub(super) caller_tokens: Option<Arc<CallerTokens>>,
     pub(super) environment: Arc<RequestEnvironment>,
     pub(super) snapshot: Arc<Snapshot>,
     pub(super) live: Arc<LiveRoute>,
@@ -154,7 +156,8 @@ impl CopiedRequest {
         let world = &self.environment.world;
         let to = Outgoing { route: &self.live, destination, affinity };
         let mut attempts = Attempts::single();
-        let sending = to.send(request, (&self.snapshot, &self.request_id), ForwardContext::own(world, &mut attempts));
+        let context = ForwardContext { caller_tokens: self.caller_tokens.as_ref(), ..ForwardContext::own(world, &mut attempts) };
+        let sending = to.send(request, (&self.snapshot, &self.request_id), context);
         let (head, mut body) = match timeout(PATIENCE, sending).await {
             Ok(Ok(response)) => response.into_parts(),
             failed => {

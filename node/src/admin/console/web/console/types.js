@@ -70,6 +70,7 @@
  *   require?: string[], deadlines: unknown, retry: unknown, limits: Limit[], methods: string[], host: string, path: string,
  *   cache?: { ttl: string | null, per: string, tags: string[] } | null, service?: string, split?: { service: string, weight: number }[],
  *   versions?: { id: string, name: string, service?: string, deprecated: string | null, sunset: string | null }[], enqueue?: { queue: string },
+ *   account?: { keys: number },
  *   redirect?: { status: number }, respond?: { status: number }, files?: unknown, mirror?: unknown[], place: Place }} Route
  * @typedef {{ name: string, place: Place, endpoints: number, failing: number, untried: number }} ServiceRow
  * @typedef {{ name: string, place: Place, balance: unknown, protocol: string, health: unknown, deadlines: Record<string, string> }} Service

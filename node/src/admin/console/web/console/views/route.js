@@ -28,6 +28,7 @@ const GROUPS = {
   "Limits and checks": { limits: "limits", cost: "cost", importance: "importance", max_body: "largest body", buffer_uploads: "buffers uploads", validate: "body schema", openapi: "OpenAPI", process: "processors" },
   "Where requests go": {
     closed: "closed", service: "service", split: "split", sticky: "sticky by", api: "API", version_from: "version from", version_default: "default version", versions: "versions",
+    account: "callers' own keys",
     enqueue: "queue", files: "files", redirect: "redirect", respond: "fixed answer", mirror: "mirrors", deadlines: "timeouts", retry: "retries",
   },
   "Rewrites and cache": { request: "request", response: "response", errors: "error pages", compress: "compression", cache: "cache", purge: "purges" },

@@ -20,7 +20,8 @@ export const readRoutes = (query) => read(api(["routes"], query), 15_000);
  * @param {Route} route
  * @returns {Child}
  */
-function action({ service, split, versions, enqueue, redirect, respond }) {
+function action({ service, split, versions, enqueue, redirect, respond, account }) {
+  if (account) return "callers' own keys";
   if (enqueue) return link(["queues", enqueue.queue], `queue ${enqueue.queue}`);
   if (versions) return listed(versions.map((version) => [`${version.name}: `, version.service ? link(["services", version.service]) : "a split"]));
   if (split) return listed(split.map((part) => [link(["services", part.service]), ` (weight\u00a0${part.weight})`]));

@@ -1,0 +1,198 @@
+//! Asks an issuer whether a token is valid (RFC 7662), and caches its claims. Each route checks its own rules against them.
+
+mod refusal_budget;
+
+use super::{issuer_document, issuer_keys};
+use crate::{
+    live::snapshot::SharedState,
+    outbound::{
+        Outbound,
+        answer_cache::{AnswerCache, Reuse},
+        client_proof::ClientProof,
+        http_client::HttpClientError,
+    },
+    protocol::tls::UpstreamTls,
+    telemetry::metrics::{INTROSPECTIONS, Metrics},
+};
+use actors::credentials::{
+    api_keys::ApiKeyRegistry,
+    claims::Claims,
+    identity::Identity,
+    token_verifier::{TokenRefusal, introspection},
+};
+use cluster::lock;
+use config::{IntrospectionPolicy, ProviderName, SecretPlace, TokenPolicy};
+use http::StatusCode;
+use refusal_budget::RefusalBudget;
+use serde_json::Value;
+use std::{
+    net::IpAddr,
+    path::Path,
+    sync::{Arc, Mutex},
+    time::SystemTime,
+};
+use tokio::{sync::Semaphore, time::timeout};
+
+/// The most calls at a time for new tokens, and again for those that have been valid.
+const CALLS_MAX: usize = 32;
+
+/// The memory of parsed claims, as a multiple of their text.
+const CLAIMS_WEIGHT: usize = 6;
+
+#[derive(Clone)]
+pub(crate) enum IntrospectionRefusal {
+    Token(TokenRefusal),
+    /// The issuer has not answered, or was not asked because too many tokens were invalid.
+    Unavailable,
+}
+
+type Answer = Result<Arc<Identity>, IntrospectionRefusal>;
+
+pub struct Introspector {
+    provider: ProviderName,
+    tokens: Arc<TokenPolicy>,
+    pub policy: Arc<IntrospectionPolicy>,
+    proof: ClientProof,
+    tls: UpstreamTls,
+    records: Arc<ApiKeyRegistry>,
+    metrics: Arc<Metrics>,
+    state: Arc<IntrospectionState>,
+}
+
+/// What outlives a reload that leaves the settings as they are.
+struct IntrospectionState {
+    answers: AnswerCache<Answer>,
+    /// The endpoint from the issuer's OpenID configuration.
+    endpoint: tokio::sync::Mutex<Option<(Arc<str>, SecretPlace)>>,
+    new_calls: Semaphore,
+    known_calls: Semaphore,
+    budget: Mutex<RefusalBudget>,
+    last_error: Mutex<Option<String>>,
+}
+
+impl Introspector {
+    pub(super) fn new(
+        provider: &ProviderName,
+        (tokens, policy): (&Arc<TokenPolicy>, &Arc<IntrospectionPolicy>),
+        (proof, tls): (ClientProof, UpstreamTls),
+        before: Option<&Arc<Self>>,
+        shared: &SharedState<'_>,
+    ) -> Self {
+        let new = || IntrospectionState {
+            answers: AnswerCache::default(),
+            endpoint: tokio::sync::Mutex::default(),
+            new_calls: Semaphore::new(CALLS_MAX),
+            known_calls: Semaphore::new(CALLS_MAX),
+            budget: Mutex::new(RefusalBudget::new(shared.now)),
+            last_error: Mutex::default(),
+        };
+        Self {
+            provider: provider.clone(),
+            tokens: tokens.clone(),
+            policy: policy.clone(),
+            proof,
+            tls,
+            records: shared.keys.clone(),
+            metrics: shared.metrics.clone(),
+            state: before.map_or_else(|| Arc::new(new()), |before| before.state.clone()),
+        }
+    }
+
+    /// Returns the answer if the issuer need not be asked.
+    pub(crate) fn known(&self, token: &[u8], wall: SystemTime) -> Option<Answer> {
+        self.state.answers.get(token, &self.records.issued.forgotten, wall).or_else(|| {
+            let of_key = || self.records.contains_imported_key(token).then_some(TokenRefusal::Malformed("it is an API key"));
+            introspection::check_before_asking(&self.tokens, token).err().or_else(of_key).map(IntrospectionRefusal::Token).map(Err)
+        })
+    }
+
+    pub(crate) async fn ask(&self, token: &[u8], from: IpAddr, outbound: &Outbound) -> Answer {
+        let call = async {
+            let (result, answer) = match self.call_in_turn(token, from, outbound).await {
+                None => ("throttled", None),
+                Some(called) => {
+                    *lock(&self.state.last_error) = called.as_ref().err().cloned();
+                    (called.as_ref().map_or("failed", |(answer, _)| if answer.is_ok() { "granted" } else { "refused" }), called.ok())
+                }
+            };
+            self.metrics.counter(&INTROSPECTIONS, &[self.provider.as_str(), result]).add(1);
+            answer.unwrap_or((Err(IntrospectionRefusal::Unavailable), Reuse::Failure))
+        };
+        self.state.answers.get_or_ask(token, &self.records.issued.forgotten, &*outbound.world, call).await
+    }
+
+    /// Returns `None` if the call is beyond the budget. Tokens that have been valid need none, and wait behind no others.
+    async fn call_in_turn(&self, token: &[u8], from: IpAddr, outbound: &Outbound) -> Option<Result<(Answer, Reuse), String>> {
+        let (state, world) = (&*self.state, &*outbound.world);
+        let is_new = !state.answers.was_granted(token);
+        if is_new && !lock(&state.budget).has_room(from, world.now()) {
+            return None;
+        }
+        let call = async {
+            let _turn = if is_new { &state.new_calls } else { &state.known_calls }.acquire().await.ok()?;
+            if is_new && !lock(&state.budget).take(from, world.now()) {
+                return None;
+            }
+            let called = self.call(token, outbound).await;
+            if is_new && matches!(called, Ok((Ok(_), _))) {
+                lock(&state.budget).refund(from);
+            }
+            Some(called)
+        };
+        let timed_out = || Some(Err(format!("{}: {}", self.policy.issuer, HttpClientError::TimedOut)));
+        timeout(self.policy.timeout, call).await.unwrap_or_else(|_elapsed| timed_out())
+    }
+
+    async fn call(&self, token: &[u8], outbound: &Outbound) -> Result<(Answer, Reuse), String> {
+        let wall = outbound.world.wall_time();
+        let (url, secret_in) = self.endpoint(outbound).await?;
+        let proof = self.proof.show(&self.policy.client, &url, secret_in, &*outbound.world).await?;
+        let request = proof.post(&url, &[("token", &String::from_utf8_lossy(token)), ("token_type_hint", "access_token")]);
+        let request = request.map_err(|error| format!("the introspection endpoint is not an address: {error}"))?;
+        let response = issuer_keys::send(outbound, (&self.provider, Some(&self.tls)), request, self.policy.timeout).await?;
+        let members: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let identity = match (response.status.as_u16(), members["active"].as_bool(), members) {
+            (200, Some(true), Value::Object(members)) => introspection::identify(&self.tokens, Claims::new(members), wall),
+            (200, Some(false), _) => Err(TokenRefusal::Inactive),
+            (200, ..) => return Err(format!("{url}: its answer is not JSON with `active`")),
+            (400, _, members) if members["error"] == "unsupported_token_type" => Err(TokenRefusal::Inactive),
+            (_, _, members) => {
+                let status = response.status;
+                if status == StatusCode::NOT_FOUND || status.is_redirection() {
+                    *self.state.endpoint.lock().await = None;
+                }
+                return Err(format!("{url}: {}", proof.describe_failure(status, &members)));
+            }
+        };
+        Ok(match identity {
+            Ok(identity) => {
+                let ttl = introspection::time_left(&identity.claims, self.policy.cache, wall);
+                let reuse = Reuse::Grant { ttl, names: identity.names(), weight: CLAIMS_WEIGHT * response.body.len() };
+                (Ok(Arc::new(identity)), reuse)
+            }
+            Err(why) => (Err(IntrospectionRefusal::Token(why)), Reuse::Refusal { ttl: self.policy.cache }),
+        })
+    }
+
+    async fn endpoint(&self, outbound: &Outbound) -> Result<(Arc<str>, SecretPlace), String> {
+        if let Some(url) = &self.policy.url {
+            return Ok((url.clone(), SecretPlace::Header));
+        }
+        let mut known = self.state.endpoint.lock().await;
+        if let Some(known) = &*known {
+            return Ok(known.clone());
+        }
+        let address = issuer_document::configuration_url(&self.policy.issuer);
+        let (document, _) = issuer_keys::get(outbound, (&self.provider, Some(&self.tls)), &address).await?;
+        Ok(known.insert(issuer_document::introspection_endpoint(&self.tokens.issuer, &address, &document)?).clone())
+    }
+
+    /// Why the last call has failed.
+    pub fn last_error(&self) -> Option<String> {
+        lock(&self.state.last_error).clone()
+    }
+
+    pub fn certificate(&self) -> Option<(&Path, SystemTime)> {
+        self.proof.certificate()
+    }
+}

@@ -1,0 +1,31 @@
+//! The responses for what a route with `account` refuses.
+
+use super::{RejectionKind, shape};
+pub(crate) use crate::records::clients::accounts::AccountRefusal;
+use http::StatusCode;
+
+impl AccountRefusal {
+    pub(super) fn kind(self) -> RejectionKind {
+        match self {
+            Self::BadBody => shape(StatusCode::BAD_REQUEST, "E4007", "not a request for a key", 3),
+            Self::NoSubject | Self::Closed => shape(StatusCode::FORBIDDEN, "E4302", "no account", 7),
+            Self::NoPage | Self::NoKey => shape(StatusCode::NOT_FOUND, "E4048", "not in this account", 5),
+            Self::TooManyKeys | Self::TooManyChanges | Self::NotRotatable => shape(StatusCode::CONFLICT, "E4090", "no further key", 9),
+            Self::NotStored => shape(StatusCode::SERVICE_UNAVAILABLE, "E5315", "keys cannot be changed", 14),
+        }
+    }
+
+    pub(in crate::request) fn detail(self) -> &'static str {
+        match self {
+            Self::BadBody => "send no body, or one with only `name`: a line of up to 64 characters",
+            Self::NoSubject => "an account needs a token with the claim `sub`",
+            Self::Closed => "this account is disabled or revoked",
+            Self::NoPage => "an account has GET /, POST /keys, POST /keys/ID/rotate and DELETE /keys/ID",
+            Self::NoKey => "this account has no such key",
+            Self::TooManyKeys => "this account has as many keys as it may have; rotate or revoke one",
+            Self::TooManyChanges => "this account has got too many new keys within a day; try again tomorrow",
+            Self::NotRotatable => "only a valid key that has not been replaced can be rotated",
+            Self::NotStored => "the change was not stored; try again later",
+        }
+    }
+}

@@ -4,6 +4,7 @@
 //   rotate    signs with a new key from now on; the answer is that key's id. Older keys stay in the key set, as long as their tokens live.
 //   fetches   how often the key set has been asked for.
 //   site ORIGIN BACKCHANNEL   adds the client `shop` for logins at this origin; see `login.js`.
+//   introspections   how often it has been asked about a token.
 //   refreshes how often a refresh token has been sent.
 import { generateKeyPairSync } from 'node:crypto';
 import { readFileSync } from 'node:fs';
@@ -16,7 +17,9 @@ import { forLogins } from './login.js';
 console.info = console.error;
 
 // `import` alone does not look into the folders of NODE_PATH.
-const { Provider } = await import(createRequire(import.meta.url).resolve('oidc-provider'));
+const { Provider, errors } = await import(createRequire(import.meta.url).resolve('oidc-provider'));
+
+const EXCHANGE = 'urn:ietf:params:oauth:grant-type:token-exchange';
 
 const configuration = {
   clients: [
@@ -24,7 +27,7 @@ const configuration = {
       client_id: 'robot',
       client_secret: 'secret of the robot',
       token_endpoint_auth_method: 'client_secret_post',
-      grant_types: ['client_credentials'],
+      grant_types: ['client_credentials', EXCHANGE],
       response_types: [],
       redirect_uris: [],
     },
@@ -45,13 +48,15 @@ const configuration = {
   features: {
     clientCredentials: { enabled: true },
     devInteractions: { enabled: true },
+    introspection: { enabled: true },
+    revocation: { enabled: true },
     resourceIndicators: {
       enabled: true,
-      // Tokens for a resource are JWTs with it as their audience.
+      // Tokens for a resource have it as their audience, and are JWTs unless it begins with `urn:opaque`.
       getResourceServerInfo: (_context, resource) => ({
         scope: 'orders',
         audience: resource,
-        accessTokenFormat: 'jwt',
+        accessTokenFormat: resource.startsWith('urn:opaque') ? 'opaque' : 'jwt',
         accessTokenTTL: 600,
       }),
     },
@@ -64,6 +69,14 @@ let issuer;
 let answer;
 let fetches = 0;
 let refreshes = 0;
+let introspections = 0;
+
+async function exchange(context) {
+  const { provider, client, params } = context.oidc;
+  if (!(await provider.ClientCredentials.find(params.subject_token))) throw new errors.InvalidRequest('unknown token');
+  const token = new provider.ClientCredentials({ client, aud: params.audience });
+  context.body = { access_token: await token.save(), token_type: 'Bearer', issued_token_type: params.subject_token_type, expires_in: 600 };
+}
 
 function site(origin, backchannel) {
   const provider = new Provider(issuer, { ...configuration, ...forLogins(origin, backchannel), jwks: { keys } });
@@ -80,7 +93,9 @@ function rotate() {
   const kid = `key-${keys.length + 1}`;
   // The first one signs.
   keys.unshift({ ...privateKey.export({ format: 'jwk' }), kid, alg: 'RS256', use: 'sig' });
-  answer = new Provider(issuer, { ...configuration, jwks: { keys } }).callback();
+  const provider = new Provider(issuer, { ...configuration, jwks: { keys } });
+  provider.registerGrantType(EXCHANGE, exchange, ['subject_token', 'subject_token_type', 'audience']);
+  answer = provider.callback();
   return kid;
 }
 
@@ -88,6 +103,7 @@ const server = createServer({ cert: certificate, key }, (request, response) => {
   if (request.url === '/jwks') {
     fetches += 1;
   }
+  introspections += Number(request.url === '/token/introspection');
   // Its pages would load a font from the internet.
   response.setHeader('content-security-policy', "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'");
   return answer(request, response);
@@ -97,7 +113,7 @@ server.listen(0, '127.0.0.1', () => {
   issuer = `https://127.0.0.1:${server.address().port}`;
   rotate();
   console.log(`127.0.0.1:${server.address().port}`);
-  const commands = { rotate, site, fetches: () => fetches, refreshes: () => refreshes };
+  const commands = { rotate, site, fetches: () => fetches, refreshes: () => refreshes, introspections: () => introspections };
   createInterface({ input: process.stdin })
     .on('line', (line) => {
       const [command, ...words] = line.split(' ');

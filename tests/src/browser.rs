@@ -27,6 +27,11 @@ pub async fn open_pages(arguments: &[&str]) -> String {
     run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/pages.js"), arguments).await
 }
 
+/// Runs `tests/console/account.js`, and returns what it has seen.
+pub async fn manage_keys(arguments: &[&str]) -> String {
+    run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/account.js"), arguments).await
+}
+
 /// Runs `tests/console/login.js`, and returns what it has seen.
 pub async fn sign_in(arguments: &[&str]) -> String {
     run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/login.js"), arguments).await

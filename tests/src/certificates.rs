@@ -88,6 +88,32 @@ impl Authority {
         self.issue_with(called, names, |params| params.not_after = end.into())
     }
 
+    pub fn issue_numbered(&self, name: &str, serial: u64) -> Files {
+        self.issue_with(name, &[name], |params| params.serial_number = Some(serial.into()))
+    }
+
+    /// Writes the authority's revocation list with these serial numbers, whose successor is due in the given year.
+    pub fn revoke(&self, serials: &[u64], due: i32) -> PathBuf {
+        let this_update = rcgen::date_time_ymd(2020, 1, 1);
+        let entry = |serial: &u64| rcgen::RevokedCertParams {
+            serial_number: (*serial).into(),
+            revocation_time: this_update,
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = rcgen::CertificateRevocationListParams {
+            this_update,
+            next_update: rcgen::date_time_ymd(due, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: serials.iter().map(entry).collect(),
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        let file = self.folder.path().join("ca.crl");
+        std::fs::write(&file, list.signed_by(&self.issuer).and_then(|list| list.pem()).expect("a list")).expect("a file");
+        file
+    }
+
     /// Issues a certificate that ended long ago.
     pub fn issue_expired(&self, called: &str, names: &[&str]) -> Files {
         self.issue_with(called, names, |params| params.not_after = rcgen::date_time_ymd(2020, 1, 1))

@@ -50,12 +50,19 @@ impl<'a> Issuer<'a> {
 
     /// A new token for this audience, with the scope `orders`, for ten minutes.
     pub async fn token(&self, audience: &str) -> String {
-        let body =
-            format!("grant_type=client_credentials&client_id=robot&client_secret=secret+of+the+robot&scope=orders&resource={audience}");
-        let fields = ["content-type: application/x-www-form-urlencoded", &format!("content-length: {}", body.len())];
-        let mut caller = self.authority.call(self.address, "127.0.0.1").await;
-        let answer = caller.ask(request("POST /token", &fields, &body)).await;
+        let answer = self.post("/token", &format!("grant_type=client_credentials&scope=orders&resource={audience}")).await;
         answer.json()["access_token"].as_str().unwrap_or_else(|| panic!("no token but {}", answer.text())).to_string()
+    }
+
+    /// Sends a form as the client `robot`.
+    pub async fn post(&self, path: &str, form: &str) -> crate::Answer {
+        let body = format!("client_id=robot&client_secret=secret+of+the+robot&{form}");
+        let fields = ["content-type: application/x-www-form-urlencoded", &format!("content-length: {}", body.len())];
+        self.authority.call(self.address, "127.0.0.1").await.ask(request(&format!("POST {path}"), &fields, &body)).await
+    }
+
+    pub async fn introspections(&mut self) -> usize {
+        self.tell("introspections").await.parse().expect("it is a number")
     }
 
     /// Makes the issuer sign with a new key at once, and returns that key's id. The older keys stay in its key set.

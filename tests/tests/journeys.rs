@@ -82,6 +82,8 @@ mod journeys {
     mod moving;
     mod names;
     mod node_overload;
+    mod oauth;
+    mod one_client;
     mod open_streams;
     mod operators;
     mod otlp;

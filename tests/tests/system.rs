@@ -45,6 +45,7 @@ mod system {
     mod mcp;
     mod mirrors;
     mod names;
+    mod oauth;
     mod oauth_clients;
     mod objects;
     mod otlp;

@@ -16,7 +16,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 const SESSION: &str = "shoal-login-staff";
 
-fn provider(name: &str, issuer: &Issuer<'_>, authority: &Authority, keys: &str) -> String {
+pub(super) fn provider(name: &str, issuer: &Issuer<'_>, authority: &Authority, keys: &str) -> String {
     let url = issuer.url();
     let ca = authority.file();
     let secret = authority.folder().join("secret");

@@ -58,7 +58,14 @@ struct Setting {
 const NONE: Setting = Setting { name: "", service: "", route: "", undone: "", edits: "", rules: "", lines: &["POST /a?b=1"], fields: "" };
 const ODD_PATHS: &[&str] = &["POST /a", "POST /..%2Fprivate/a", "POST /private/%61"];
 
-const SETTINGS: [Setting; 17] = [
+const SETTINGS: [Setting; 18] = [
+    Setting {
+        name: "exchange",
+        service: "credentials = { type = 'exchange', token_url = '$ISSUER/token', client_id = 'gateway', client_secret.env = 'TOKEN' }",
+        route: "auth = 'tokens'",
+        fields: "authorization: Bearer of-caller\r\n",
+        ..NONE
+    },
     Setting { name: "head", service: "via = true\ncredentials = { type = 'header', name = 'api-key', value.env = 'TOKEN' }", ..NONE },
     Setting {
         name: "edits undone",
@@ -146,7 +153,7 @@ impl Case {
         }
         let got = origins.iter().flat_map(Origin::requests).filter(|got| got.fields.get("host") == Some(&format!("{id}.test")));
         let mut got = Vec::from_iter(got.map(|got| {
-            let fields = ["api-key", "via", "x-new", "x-t-decoy", "x-t-method"].map(|name| got.fields.all(name).join(","));
+            let fields = ["api-key", "authorization", "via", "x-new", "x-t-decoy", "x-t-method"].map(|name| got.fields.all(name).join(","));
             format!("{} {} {fields:?} {}", got.method, got.target, got.text())
         }));
         got.sort();
@@ -186,7 +193,7 @@ async fn service() -> Origin {
 }
 
 /// Returns the settings with which some way differs from the plain route, each with its first difference.
-async fn differences(release: &Release, number: u8, compares_explain: bool) -> BTreeMap<&'static str, String> {
+async fn differences(release: &Release, number: u8, is_current: bool) -> BTreeMap<&'static str, String> {
     let folder = tempfile::tempdir().expect("a folder");
     let operation = json!({ "post": { "parameters": [{ "name": "b", "in": "query", "schema": { "type": "integer" } }] } });
     write(
@@ -203,23 +210,35 @@ async fn differences(release: &Release, number: u8, compares_explain: bool) -> B
          [service.decoy]\nendpoints = ['{0}']\n{DECOY}\n[service.drained]\nendpoints = ['{0}']\n{DECOY}\n",
         decoy.url()
     );
-    let cases = Case::all();
+    let issuer = Origin::saying("200 OK", r#"{"active":true,"aud":"api","access_token":"exchanged"}"#).await;
+    let mut cases = Case::all();
+    if is_current {
+        text += "[auth.tokens]\ntype = 'introspection'\nissuer = '$ISSUER'\nurl = '$ISSUER'\naudiences = 'api'\nclient_id = 'gateway'\ncache = '1h'\n";
+        text += "[[route]]\nmatch = 'known.test/'\nauth = 'tokens'\nrespond.body = ''\n";
+    } else {
+        cases.retain(|case| case.setting.name != "exchange");
+    }
     text.extend(cases.iter().map(|case| case.text(&origins.each_ref().map(Origin::url))));
-    let mut node = ProcessNode::new(folder.path(), number, "a", &text);
+    let mut node = ProcessNode::new(folder.path(), number, "a", &text.replace("$ISSUER", &issuer.url()));
     node.run(release, &["cluster", "init"]).await;
     node.start(release, None).await;
     assert_eq!(node.order(&format!("POST /v1/upstreams/drained/endpoints/{}/drain", decoy.address), r#"{"force":true}"#).await.status, 200);
     let key = node.order("POST /v1/apikeys", r#"{"client":"acme","methods":["POST"]}"#).await.json();
 
+    if is_current {
+        // `explain` asks no issuer, so the token has to be known.
+        ask(node.main(), "GET / HTTP/1.1\r\nhost: known.test\r\nauthorization: Bearer of-caller\r\n\r\n").await;
+    }
     let (mut plain, mut found) = (Vec::new(), BTreeMap::new());
     for case in cases {
         let mut seen = case.observe(&node, &origins, key["key"].as_str().expect("a key")).await;
         if case.way.0 == "plain" {
             plain = seen.clone();
+            assert_eq!(plain.concat().contains("Bearer exchanged"), case.setting.name == "exchange", "{plain:?}");
         }
         let mut expected = plain.clone();
         for lines in [&mut seen, &mut expected] {
-            lines.retain(|line| !line.starts_with("explain") || compares_explain && !case.way.0.ends_with("fallback"));
+            lines.retain(|line| !line.starts_with("explain") || is_current && !case.way.0.ends_with("fallback"));
         }
         if seen != expected {
             found.entry(case.setting.name).or_insert(format!("{} with {:?}: {seen:?}, and not {expected:?}", case.way.0, case.mode));
@@ -239,5 +258,6 @@ async fn a_service_is_treated_alike_however_it_is_reached() {
 async fn the_comparison_finds_the_faults_of_the_previous_release() {
     let found = differences(&Release::previous(), 251, false).await;
     let alike: Vec<_> = SETTINGS.iter().map(|setting| setting.name).filter(|name| !found.contains_key(name)).collect();
-    assert_eq!(alike, ["head"], "{found:#?}");
+    // It has no exchange, which is therefore not tried.
+    assert_eq!(alike, ["exchange", "head"], "{found:#?}");
 }

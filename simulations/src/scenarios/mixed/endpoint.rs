@@ -126,7 +126,10 @@ impl Endpoint {
                 .map_err(io::Error::other);
         }
         if self.port == ISSUER_PORT {
-            return Ok(Response::new(Full::from(issuer::answer(head.uri.path(), &String::from_utf8_lossy(&body)).to_string())));
+            let authorization = head.headers.get("authorization").and_then(|value| value.to_str().ok());
+            return Ok(Response::new(Full::from(
+                issuer::answer(head.uri.path(), authorization, &String::from_utf8_lossy(&body)).to_string(),
+            )));
         }
         let fixed_status = self.ledger.lock().fixed_status;
         if let Some(status) = fixed_status

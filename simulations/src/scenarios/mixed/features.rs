@@ -187,8 +187,8 @@ pub(super) fn without_features(features: &Names, removed: &Names) -> Names {
 mod tests {
     use super::{super::texts, *};
 
-    /// Keys that every route, service or queue of a run has.
-    const ALWAYS: &[(&str, &str)] = &[("route", "match"), ("route", "service"), ("service", "endpoints")];
+    /// Keys that every run has.
+    const ALWAYS: &[(&str, &str)] = &[("route", "match"), ("route", "service"), ("route", "account"), ("service", "endpoints")];
 
     const BROKERS: &str = "only for brokers, which the journeys have as real programs";
 

@@ -27,11 +27,16 @@ pub(super) fn parameter<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.split(['?', '&']).find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
-pub(super) fn answer(path: &str, form: &str) -> Value {
+pub(super) fn answer(path: &str, authorization: Option<&str>, form: &str) -> Value {
     let key = EncodingKey::from_ed_der(&[&KEY_PREFIX[..], &[7; 32]].concat());
     let issuer = address();
     match path {
         "/keys" => json!({ "keys": [Jwk::from_encoding_key(&key, Algorithm::EdDSA).expect("it is a key")] }),
+        "/introspect" => introspect(parameter(form, "token").unwrap_or_default()),
+        "/exchange" => {
+            json!({ "access_token": format!("for-{}", introspect(parameter(form, "subject_token").unwrap_or_default())["sub"].as_str().unwrap_or_default()) })
+        }
+        "/partner/orders" => json!({ "authorization": authorization }),
         "/token" => tokens(form, &key).unwrap_or_default(),
         _ => json!({
             "issuer": issuer,
@@ -60,4 +65,15 @@ fn tokens(form: &str, key: &EncodingKey) -> Option<Value> {
         "scope": if is_admin { "openid admin" } else { "openid" },
         "expires_in": LIFETIME,
     }))
+}
+
+/// Returns an opaque token of the client `initech`, which the issuer revokes at the simulated time `until`.
+pub(super) fn opaque_token(user: &str, until: std::time::Duration) -> String {
+    format!("{user}_{}_{}", until.as_millis(), secret("opaque"))
+}
+
+fn introspect(token: &str) -> Value {
+    let mut parts = token.split('_');
+    let (user, until) = (parts.next(), parts.next().and_then(|until| until.parse().ok()));
+    json!({ "active": Some(crate::shim::elapsed().as_millis()) < until, "aud": "api", "client_id": "initech", "sub": user })
 }

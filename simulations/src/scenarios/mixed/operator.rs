@@ -10,6 +10,7 @@ mod folders;
 mod inspection;
 mod logins;
 mod outages;
+mod partners;
 mod problems;
 mod refusals;
 
@@ -63,6 +64,7 @@ impl Operator {
         self.close_books().await;
         self.expect_no_problem().await;
         self.fail_a_route().await;
+        self.serve_partners().await;
         Ok(())
     }
 

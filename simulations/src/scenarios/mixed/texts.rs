@@ -73,6 +73,7 @@ pub(super) fn own_sections(plan: &ClusterPlan, node: usize, has_documents: bool,
     if has_documents {
         text +=
             &format!("[config]\nsource = 'cluster'\ntrial = ['node 2s']\n[[config.allow]]\ndocuments = 'main'\nfiles = '{SIGNING_FILE}'\n");
+        text += "identities = 'clients'\n";
         for (team, name) in TEAMS.iter().enumerate() {
             text += &format!("[[config.allow]]\ndocuments = '{name}*'\nfiles = '/srv/{name}'\nenv = '{}'\n", secret_variable(team));
         }
@@ -100,6 +101,19 @@ pub(super) fn main_document(defaults: Defaults) -> String {
     format!(
         "[defaults]\n{rule}{locks}\n[auth.keys]\ntype = 'api_key'\n\n[auth.staff]\n{staff}\n\n[auth.people]\n{people}\n\n\
          [ban.probing]\ncount = 418\nafter = '{STRIKES}/min'\n\n[[route]]\nmatch = '/account'\nauth = 'people'\nrespond.body = 'yours'\n"
+    ) + &partner_sections()
+}
+
+/// The providers and routes for callers with opaque tokens.
+fn partner_sections() -> String {
+    let (issuer, client) = (issuer::address(), format!("client_id = 'shop'\nclient_secret.file = '{SIGNING_FILE}'"));
+    format!(
+        "[auth.partners]\ntype = 'introspection'\nissuer = '{issuer}'\nurl = '{issuer}/introspect'\naudiences = 'api'\ncache = '1h'\n\
+         clients = 'records'\n{client}\n[auth.decider]\ntype = 'external'\nurl = '{issuer}/decide'\ntimeout = '5s'\ncache = '1h'\n\
+         [service.partner]\nendpoints = ['{issuer}']\n[service.partner.credentials]\ntype = 'exchange'\ntoken_url = '{issuer}/exchange'\n{client}\n\
+         [[route]]\nmatch = '/partner/orders'\nauth.all = ['partners', 'decider']\nservice = 'partner'\n\
+         [[route]]\nmatch = '/partner/account/**'\nauth = 'partners'\naccount.expires = '1d'\n\
+         [[route]]\nmatch = '/partner/keyed'\nauth = 'keys'\nrespond.body = 'yours'\n"
     )
 }
 

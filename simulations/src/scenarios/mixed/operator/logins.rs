@@ -68,7 +68,11 @@ async fn session_of(user: &str, last_node: usize) -> Option<String> {
 }
 
 async fn get(node: usize, target: &str, cookie: &str) -> Option<HeaderMap> {
-    let request = Request::get(target).header("host", HOST).header("cookie", cookie).body(Full::default()).ok()?;
+    Some(send(node, Request::get(target).header("cookie", cookie)).await?.into_parts().0.headers)
+}
+
+pub(super) async fn send(node: usize, request: hyper::http::request::Builder) -> Option<hyper::Response<hyper::body::Incoming>> {
+    let request = request.header("host", HOST).body(Full::default()).ok()?;
     let mut sender = connect((turmoil::lookup(NODES[node]), NODE_PORT).into()).await.ok()?;
-    Some(sender.send_request(request).await.ok()?.into_parts().0.headers)
+    sender.send_request(request).await.ok()
 }

@@ -1,0 +1,65 @@
+//! Callers with opaque tokens, on the cluster as all other steps have left it: exchanges, their own keys, and the ways to shut them out.
+
+use super::{
+    super::{issuer::opaque_token, ledger::NEVER, promises::Promise},
+    Operator, PAUSE,
+    logins::send,
+};
+use crate::shim;
+use http_body_util::BodyExt as _;
+use hyper::{Method, Request};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+impl Operator {
+    pub(super) async fn serve_partners(&mut self) {
+        let node = self.some_node();
+        let revoked = shim::elapsed() + 10 * PAUSE;
+        let [eve, max] = [("eve", revoked), ("max", NEVER)].map(|(user, until)| format!("Bearer {}", opaque_token(user, until)));
+        let [eve, max] = [&eve, &max].map(|token| ("authorization", token.as_str()));
+        self.expect_everywhere("orders", eve, (200, "Bearer for-eve")).await;
+        self.expect_everywhere("orders", max, (200, "Bearer for-max")).await;
+
+        let (_, made) = call(node, Method::POST, "account/keys", eve).await.unwrap_or_default();
+        let made: Value = serde_json::from_str(&made).unwrap_or_default();
+        let [id, key] = ["id", "key"].map(|member| made[member].as_str().unwrap_or_default());
+        for (caller, expected) in [(max, (200, "yours")), (eve, (401, "E4012"))] {
+            call(node, Method::DELETE, &format!("account/keys/{id}"), caller).await;
+            sleep(PAUSE).await;
+            self.expect_everywhere("keyed", ("x-api-key", key), expected).await;
+        }
+
+        sleep(revoked.saturating_sub(shim::elapsed())).await;
+        self.expect_everywhere("orders", eve, (200, "Bearer for-eve")).await;
+        let metrics = self.machines.ask(node, "viewer", Method::GET, "/metrics", Value::Null).await;
+        if !metrics.text.contains("shoal_auth_cached_decisions_total{provider=\"decider\"} 1") {
+            self.ledger.lock().note(Promise::Truth, "decision not cached", "a repeated request is not counted as cached".into());
+        }
+        for (method, path, body, caller, expected) in [
+            (Method::POST, "/v1/auth/forget", json!({ "client": "eve" }), eve, (401, "E4011")),
+            (Method::POST, "/v1/clients", json!({ "name": "initech" }), max, (200, "Bearer for-max")),
+            (Method::DELETE, "/v1/clients/initech", Value::Null, max, (401, "E4012")),
+        ] {
+            let reply = self.machines.ask(node, "admin", method, path, body).await;
+            self.expect_success(Promise::Truth, path, &reply);
+            sleep(PAUSE).await;
+            self.expect_everywhere("orders", caller, expected).await;
+        }
+    }
+
+    async fn expect_everywhere(&self, path: &str, credential: (&str, &str), (status, text): (u16, &str)) {
+        for node in &self.machines.running {
+            let answer = call(*node, Method::GET, path, credential).await;
+            if !answer.as_ref().is_some_and(|answer| answer.0 == status && answer.1.contains(text)) {
+                let evidence = format!("/partner/{path} at node {node} answers {answer:?}, and not {status} with `{text}`");
+                self.ledger.lock().note(Promise::Access, "wrong answer for a partner", evidence);
+            }
+        }
+    }
+}
+
+async fn call(node: usize, method: Method, path: &str, (name, value): (&str, &str)) -> Option<(u16, String)> {
+    let (head, body) =
+        send(node, Request::builder().method(method).uri(format!("/partner/{path}")).header(name, value)).await?.into_parts();
+    Some((head.status.as_u16(), String::from_utf8_lossy(&body.collect().await.ok()?.to_bytes()).into()))
+}

@@ -3,10 +3,8 @@
 use shoal_tests::{
     Caller, Gateway, Origin, ask, get, in_front_of, request,
     setups::files::{route, site},
-    wait::until,
 };
-use std::{fs, os::unix::fs::symlink, path::Path};
-use tempfile::TempDir;
+use std::{fs, os::unix::fs::symlink};
 
 #[tokio::test]
 async fn a_path_gets_its_file_the_index_of_its_folder_or_the_fallback() {

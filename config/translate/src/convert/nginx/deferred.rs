@@ -72,8 +72,11 @@ impl<'a> Converter<'a> {
         });
         if !all.is_empty() {
             let inherited = server.blocks().flat_map(|block| &block.in_order).copied().filter(|it| !STEPS.contains(&it.name()));
-            let inherited = self.read_through(inherited.collect());
-            all.retain(|it| it.variables.is_disjoint(&inherited));
+            let inherited: Vec<_> = inherited.collect();
+            // Such a directive may lead to a `rewrite` before a location reads the variable.
+            let may_leave = inherited.iter().any(|it| ["try_files", "error_page"].contains(&it.name()));
+            let inherited = self.read_through(inherited);
+            all.retain(|it| it.variables.is_disjoint(&inherited) && !(it.reads_target && may_leave));
         }
         steps.retain(|step| !all.iter().flat_map(|it| &it.steps).any(|other| std::ptr::eq(*other, *step)));
         all.into_iter().map(Rc::new).collect()

@@ -27,7 +27,10 @@ impl NamePattern {
                 _ => regex += &literal(next),
             }
         }
-        Some(Self { regex: Regex::new(&format!("^(?s:{regex})$")).ok()?, takes_hidden: pattern.starts_with('.') })
+        Some(Self {
+            regex: Regex::new(&format!("^(?s:{regex})$")).ok()?,
+            takes_hidden: pattern.strip_prefix('\\').unwrap_or(pattern).starts_with('.'),
+        })
     }
 
     pub(super) fn matches(&self, name: &str) -> bool {
@@ -48,6 +51,11 @@ fn class(text: &str) -> Option<(String, &str)> {
                 let (name, after) = rest.as_str().split_once(']')?;
                 regex += &format!("[{name}]");
                 rest = after.chars();
+            }
+            // In the locale of nginx, `[=a=]` and `[.a.]` stand for `a`.
+            '[' if matches!(rest.as_str().as_bytes(), [b'=', _, b'=', b']', ..] | [b'.', _, b'.', b']', ..]) => {
+                regex += &literal(rest.nth(1)?);
+                rest.nth(1);
             }
             '\\' => regex += &literal(rest.next()?),
             other => regex += &literal(other),

@@ -5,6 +5,9 @@ use data_plane::live::drain::ShutdownMode;
 use std::io;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+/// The number on Linux and macOS.
+const SIGXFSZ: i32 = 25;
+
 pub(super) struct Signals {
     pub(super) hangup: Signal,
     pub(super) terminate: Signal,
@@ -15,6 +18,8 @@ impl Signals {
     /// Installs the signal handlers. Signals are kept from now on, even if nothing waits for them yet.
     pub(super) fn new() -> Result<Self, CliError> {
         let listen = |kind| signal(kind).map_err(|error| setup_failed(&error));
+        // An upload beyond `ulimit -f` then fails, instead of ending the process. The handler stays installed.
+        drop(listen(SignalKind::from_raw(SIGXFSZ))?);
         Ok(Self {
             hangup: listen(SignalKind::hangup())?,
             terminate: listen(SignalKind::terminate())?,

@@ -17,7 +17,9 @@ pub(super) fn check_route(route: &Route, at: Span, known: &ConfigDefinitions, r:
     if let Some((message, help)) = all().find_map(|it| two_issuers(it).or_else(|| nothing_to_exchange(it)).or_else(|| unbound_account(it)))
     {
         r.problems.error(codes::CONTRADICTION, at, message).help(help);
-    } else if let Some((message, help)) = all().find_map(|it| token_of_service(it).or_else(|| shared_cache(it))) {
+    } else if let Some((message, help)) =
+        all().find_map(|it| token_of_service(it).or_else(|| shared_cache(it)).or_else(|| token_for_fallback(it)))
+    {
         r.problems.warning(codes::PASSED_SECRET, at, message).help(help);
     }
     for mirror in route.mirrors().iter().filter_map(|mirror| known.services.get(mirror.service.as_str())?.value.as_ref()) {
@@ -33,6 +35,16 @@ fn token_of_service(route: &Route) -> Option<(String, &'static str)> {
     let service = route.providers.iter().find(|it| matches!(it.method, AuthMethod::External(_)) && route.auth_rule != AuthRule::All)?;
     let message = format!("`{}` and `{}` each get the tokens that are meant for the other", asking.name, service.name);
     Some((message, "give each a route of its own"))
+}
+
+fn token_for_fallback(route: &Route) -> Option<(String, &'static str)> {
+    route.sides().find(|service| service.token_exchange().is_some())?;
+    let provider = route.providers.iter().find(|it| it.forwards_token() && !route.request.headers.removes_original(it.header.as_str()))?;
+    let header = provider.header.as_str();
+    let mut unedited = route.fallbacks().iter().filter(|fallback| !fallback.request.headers.removes_original(header));
+    let service = &unedited.find(|it| it.service.credentials.as_ref().is_none_or(|own| own.header() != header))?.service.name;
+    let message = format!("the fallback `{service}` gets the caller's own token, because `{}` has `forward`", provider.name);
+    Some((message, "give it credentials, or write the header into `request.remove` of the fallback"))
 }
 
 fn shared_cache(route: &Route) -> Option<(String, &'static str)> {

@@ -38,6 +38,7 @@ const PLAIN_KEYS: &str = "
     route.[].operations.*.cost.json route.[].operations.*.cost.limit route.[].operations.*.cost.trailer
     limit.*.key limit.*.plan limit.*.envoy.descriptor limit.*.envoy.domain limit.*.envoy.replaces limit.*.envoy.shared limit.*.envoy.show
     queue.*.deliver.service route.[].enqueue route.[].enqueue.group route.[].enqueue.headers route.[].enqueue.id route.[].enqueue.queue
+    queue.*.credentials.from redis.credentials.from service.*.credentials.from route.[].account.plan route.[].account.scopes
     queue.*.credentials.audience queue.*.credentials.client_id queue.*.credentials.name queue.*.credentials.parameters.*
     queue.*.credentials.resource queue.*.credentials.scopes queue.*.credentials.tenant queue.*.credentials.user queue.*.deliver.path
     queue.*.entity queue.*.tls.server_name queue.*.user queue.*.virtual_host

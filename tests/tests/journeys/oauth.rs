@@ -215,7 +215,7 @@ async fn a_file_is_refused_if_a_token_would_reach_another_issuer_or_there_is_non
         ("auth = ['a', 'b']\nrespond.body = ''", "would be sent to `b`"),
         ("auth = 'b'\nservice = 'own'", "accepts none of that issuer"),
         ("auth = 'realm'\nservice = 'own'", "accepts none of that issuer"),
-        ("auth = 'a'\nenqueue = 'q'\n[queue.q]\ndeliver.service = 'own'", "a delivery from a queue has none"),
+        ("auth = 'a'\nenqueue = 'q'\n[queue.q]\ndeliver.service = 'own'\n[node]\nstate_dir = 's'", "a delivery from a queue has none"),
         ("auth = ['a', 'keys']\naccount.expires = '1d'\n[auth.keys]\ntype = 'api_key'", "one subject at one issuer"),
         ("auth.optional = 'a'\naccount.expires = '1d'", "one subject at one issuer"),
         ("auth = 'a'\naccount.keys = 2", "`expires`"),

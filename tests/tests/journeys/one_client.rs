@@ -23,6 +23,7 @@ fn asking_listener(authority: &Authority, keys: &str) -> String {
 async fn one_record_governs_the_key_the_token_and_the_certificate_of_a_client_on_all_nodes() {
     let (issuer, authority, cluster, origin) = (Issuer::start().await, Authority::new(), Cluster::new(), Origin::ok().await);
     let text = [
+        "[listen.main]\nbind = '127.0.0.1:0'\n".into(),
         asking_listener(&authority, "") + &service(&origin),
         issuer.provider("tokens", "clients = 'records'")
             + &issuer.provider("apart", "clients = 'separate'")

@@ -55,7 +55,7 @@ impl TokenRefusal {
             Self::NotYetValid { .. } => "the token is not valid yet",
             Self::Revoked => "the token was revoked, or its client is disabled",
             Self::Inactive => "the token is unknown to its issuer, has expired or was revoked",
-            Self::NotBearer(_) => "the token is not a bearer access token for this address",
+            Self::NotBearer(_) => "the token is not a bearer access token",
             Self::NoKeys => "the token cannot be checked at the moment",
         }
     }

@@ -373,8 +373,7 @@ pub const REQUEST_ERRORS: &[(&str, &str)] = &[
     (
         "E5037",
         "The authorization service of an `external` provider did not respond within the provider's `timeout`, or responded with an error \
-         of its own. The node's log has the reason. For an `introspection` provider, `shoal auth status` has it; if there is none, too \
-         many invalid tokens have arrived for the issuer to be asked about another.",
+         of its own. The node's log has the reason. For an `introspection` provider, `shoal auth status` has it.",
     ),
     (
         "E5038",

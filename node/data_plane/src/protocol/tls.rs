@@ -216,7 +216,7 @@ fn client_verifier(
             rules.update(part);
         }
     }
-    let lists = tls.client_crl.as_ref().map(|file| revocations::read_lists(file, read, status)).transpose()?.unwrap_or_default();
+    let lists = tls.client_crl.as_ref().map(|file| revocations::read_lists(file, &roots, read, status)).transpose()?.unwrap_or_default();
     for list in &lists {
         rules.update(list);
     }

@@ -60,7 +60,7 @@ pub struct RequestContext {
     /// The `index` of the authentication provider that has accepted the caller.
     pub(crate) accepted_by: Option<u32>,
     /// All providers that have accepted the caller, on a route with a cache or a queue.
-    pub(super) accepted_callers: Vec<AcceptedCaller>,
+    pub(super) accepted_callers: Box<[AcceptedCaller]>,
     pub(super) caller_tokens: Option<Arc<CallerTokens>>,
     /// Edits to the response headers that an external service or the browser login has asked for, such as a renewed cookie.
     pub(crate) service_edits: Vec<HeaderEdit>,
@@ -90,7 +90,7 @@ impl RequestContext {
                 is_grpc,
                 page_origin: None,
                 accepted_by: None,
-                accepted_callers: Vec::new(),
+                accepted_callers: Box::default(),
                 caller_tokens: None,
                 service_edits: Vec::new(),
                 has_unread_body: false,

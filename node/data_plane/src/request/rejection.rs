@@ -10,6 +10,7 @@ mod credential_refusal;
 mod cut_response;
 mod file_refusal;
 mod login_refusal;
+mod of_errors;
 mod operation_refusal;
 mod path_refusal;
 mod queue_refusal;
@@ -29,9 +30,7 @@ use crate::{
     live::auth::RefusedResponse,
     protocol::{
         field_values::seconds_rounded_up,
-        head_checks::{self, RequestHeadError},
         problem_document::{self, ProblemDocument, ProblemValue},
-        request_target::TargetError,
         transcoding::{BadAnswer, CallRefusal},
     },
     queues::QueueRefusal,
@@ -40,13 +39,10 @@ use crate::{
         admit::{api_version::VersionError, limits::RateLimitFields},
     },
 };
-use actors::{
-    credentials::{identity::AccessDenial, session::SessionFault, webhook::SignatureRefusal},
-    service::BreakerRefusal,
-};
+use actors::credentials::{identity::AccessDenial, session::SessionFault, webhook::SignatureRefusal};
 use bytes::Bytes;
 use config::Importance;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use std::{borrow::Cow, time::Duration};
 
 /// Why shoal refuses a request or cannot complete it. Each reason has one status, one code and one title.
@@ -549,41 +545,6 @@ impl Rejection {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
         response
-    }
-}
-
-impl Rejection {
-    /// Converts the error from checking a request head into a rejection. `headers` are those of the request.
-    pub(crate) fn of_head(error: RequestHeadError, headers: &HeaderMap) -> Self {
-        if error == RequestHeadError::Underscore
-            && let Some(name) = head_checks::first_underscored(headers)
-        {
-            return Self::Underscore(name.clone());
-        }
-        match error {
-            RequestHeadError::MethodConnect => Self::NotImplemented,
-            RequestHeadError::MethodTrace => Self::Method,
-            RequestHeadError::TargetLength => Self::UriTooLong,
-            RequestHeadError::HeadSize | RequestHeadError::HeadCount => Self::HeadTooLarge,
-            error => Self::BadRequest(error.as_str()),
-        }
-    }
-}
-
-impl From<BreakerRefusal> for Rejection {
-    fn from(refused: BreakerRefusal) -> Self {
-        match refused {
-            BreakerRefusal::EndpointFull | BreakerRefusal::ServiceFull => Self::ServiceFull,
-            BreakerRefusal::WaitingFull => Self::WaitingFull,
-            BreakerRefusal::HalfOpen | BreakerRefusal::Open => Self::BreakersOpen,
-            BreakerRefusal::NoEndpoint => Self::NoEndpoint,
-        }
-    }
-}
-
-impl From<TargetError> for Rejection {
-    fn from(error: TargetError) -> Self {
-        Self::Path(PathRefusal::Target(error))
     }
 }
 

@@ -88,6 +88,10 @@ impl AdminRequest<'_> {
 
     /// Warns of the providers whose callers may have the client's name, and are not governed by its record.
     pub(super) fn with_unreached_providers(&self, mut done: AppliedChange<ChangedClient>) -> AppliedChange<ChangedClient> {
+        if done.reply.client.name.starts_with(clients::ACCOUNT_PREFIX) {
+            done.reply.notes.warning = Some("this concerns the account's keys; its owner's login and tokens pass as before".into());
+            return done;
+        }
         let gateway = self.backend.gateway();
         let providers = gateway.iter().flat_map(|gateway| &gateway.providers).filter(|it| !it.is_only_for_operators());
         let names: Vec<_> = providers.filter(|it| it.has_outside_names() && it.clients.is_none()).map(|it| it.name.as_str()).collect();

@@ -109,7 +109,11 @@ impl Introspector {
     pub(crate) async fn ask(&self, token: &[u8], from: IpAddr, outbound: &Outbound) -> Answer {
         let call = async {
             let (result, answer) = match self.call_in_turn(token, from, outbound).await {
-                None => ("throttled", None),
+                None => {
+                    let why = format!("it is not asked about new tokens from {from}, because too many were invalid or got no answer");
+                    *lock(&self.state.last_error) = Some(why);
+                    ("throttled", None)
+                }
                 Some(called) => {
                     *lock(&self.state.last_error) = called.as_ref().err().cloned();
                     (called.as_ref().map_or("failed", |(answer, _)| if answer.is_ok() { "granted" } else { "refused" }), called.ok())
@@ -187,7 +191,7 @@ impl Introspector {
         Ok(known.insert(issuer_document::introspection_endpoint(&self.tokens.issuer, &address, &document)?).clone())
     }
 
-    /// Why the last call has failed.
+    /// Why the last call has failed, or was not sent.
     pub fn last_error(&self) -> Option<String> {
         lock(&self.state.last_error).clone()
     }

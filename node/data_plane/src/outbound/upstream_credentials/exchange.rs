@@ -90,12 +90,13 @@ impl Exchanger {
         &self,
         subject: &SubjectToken,
         service: &ServiceName,
+        within: Duration,
         (outbound, metrics, forgotten): (&Outbound, &Metrics, &ForgottenAnswers),
     ) -> Result<HeaderValue, ExchangeError> {
         let world = &*outbound.world;
         let call = async {
             let longest = time_left(&subject.identity.claims, TTL_MAX, world.wall_time());
-            let exchanged = timeout(TIMEOUT, self.exchange(subject.token.reveal(), service, outbound)).await;
+            let exchanged = timeout(within.min(TIMEOUT), self.exchange(subject.token.reveal(), service, outbound)).await;
             let exchanged = exchanged.unwrap_or_else(|_elapsed| Err(unavailable(HttpClientError::TimedOut)));
             *lock(&self.state.error) = exchanged.as_ref().err().map(|(error, why)| (*error, why.clone(), world.now()));
             let (result, reuse) = match &exchanged {

@@ -38,6 +38,9 @@ pub enum TlsError {
     RevocationList {
         file: PathBuf,
     },
+    NoListOfRoot {
+        file: PathBuf,
+    },
     KeyMismatch {
         key: PathBuf,
         certificate: PathBuf,
@@ -118,6 +121,9 @@ impl fmt::Display for TlsError {
                 "`{}` has to hold complete revocation lists of version 2, in PEM or DER; `openssl ca -gencrl` writes them if `crlnumber` is set",
                 file.display()
             ),
+            Self::NoListOfRoot { file } => {
+                write!(f, "`{}` has no list of a CA in `client_ca`, so all callers would be refused; add one for each CA", file.display())
+            }
             Self::NoClientCa => f.write_str("client_auth needs client_ca, the CAs that callers' certificates are checked against"),
             Self::ServerName { name } => write!(f, "{name:?} is not a name that a certificate can carry"),
             Self::Refused(error) => write!(f, "{error}"),

@@ -4,7 +4,7 @@
 //! its next request.
 
 use super::{ReadFile, ServerTls, TlsError, instant};
-use rustls::{CertificateError, Error};
+use rustls::{CertificateError, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime, pem::PemObject as _};
 use std::{
     cmp::Reverse,
@@ -37,6 +37,7 @@ pub(crate) struct ClientChain {
 /// Reads the newest list of each CA. An outdated list stays in use: without it, all callers or none would be refused.
 pub(super) fn read_lists(
     file: &Path,
+    roots: &RootCertStore,
     read: ReadFile<'_>,
     status: &mut RevocationStatus,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
@@ -52,6 +53,10 @@ pub(super) fn read_lists(
     };
     let parsed = lists.iter().map(|der| Some((CertificateRevocationList::from_der(der).ok()?.1, der)));
     let mut parsed = parsed.collect::<Option<Vec<_>>>().filter(|parsed| !parsed.is_empty()).ok_or_else(invalid)?;
+    // A root's name lacks the header that the name in a list has.
+    if !parsed.iter().any(|(list, _)| roots.roots.iter().any(|root| list.issuer().as_raw().ends_with(&root.subject))) {
+        return Err(TlsError::NoListOfRoot { file: file.to_owned() });
+    }
     // The verifier uses the first list that fits.
     parsed.sort_by_key(|(list, _)| Reverse((list.last_update(), list.crl_number().cloned())));
     let mut issuers = HashSet::new();

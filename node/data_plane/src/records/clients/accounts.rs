@@ -2,8 +2,8 @@
 //! derives the same one, and no caller can choose it.
 
 use super::{
-    AppliedChange, ChangeContext, ChangeError, OVERLAP, changes, client_for, edit_of, find_client, find_key, first, key_report, revoke_key,
-    store_key,
+    ACCOUNT_PREFIX, AppliedChange, ChangeContext, ChangeError, OVERLAP, changes, client_for, edit_of, find_client, find_key, first,
+    key_report, revoke_key, store_key,
 };
 use crate::records::ReplicatedRecords;
 use actors::credentials::{
@@ -73,7 +73,7 @@ impl Account {
         // Entra ID gives a person another `sub` in each application.
         let subject = claims.text(if entra_tenant(&issuer).is_some() { "oid" } else { "sub" })?;
         let hash = digest::digest(&digest::SHA256, format!("{} {issuer} {subject}", issuer.len()).as_bytes());
-        let client = format!("account-{:032x}", u128::from_be_bytes(*hash.as_ref().first_chunk()?)).into();
+        let client = format!("{ACCOUNT_PREFIX}{:032x}", u128::from_be_bytes(*hash.as_ref().first_chunk()?)).into();
         let line = |text: &str| text.chars().filter(|it| !it.is_control()).take(200).collect();
         let owner = ACCOUNT_NAME_CLAIMS.iter().find_map(|name| claims.text(name));
         Some(Self { client, owner: line(owner.as_ref().unwrap_or(&subject)), subject: line(&subject), issuer })

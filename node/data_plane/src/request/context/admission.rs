@@ -211,7 +211,7 @@ impl AdmitHooks for RequestContext {
     fn provider_accepted(&mut self, provider: &LiveProvider, identity: &Arc<Identity>) {
         self.accepted_by = Some(provider.index);
         if self.report.route.as_ref().is_some_and(|live| live.cache.is_some() || live.route.enqueue.is_some()) {
-            self.accepted_callers.push((provider.index, identity.clone()));
+            self.accepted_callers = self.accepted_callers.iter().cloned().chain([(provider.index, identity.clone())]).collect();
         }
         provider.metrics.count_result(identify::GRANTED);
         self.outcomes_of(provider).count_success(|| self.report.path());

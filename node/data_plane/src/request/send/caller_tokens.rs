@@ -36,7 +36,8 @@ pub(super) async fn attach(
     let CallerTokens { environment, tokens } = &**caller.ok_or(Rejection::NotExchanged)?;
     let subject = tokens.iter().find(|token| exchanger.settings.takes_tokens_of(&token.provider)).ok_or(Rejection::NotExchanged)?;
     let node = (&*environment.pages.outbound, &*environment.telemetry.metrics, &environment.keys.issued.forgotten);
-    match timeout(within, exchanger.authorization(subject, service, node)).await {
+    // The request's own call ends a little sooner, and records its failure. That of another request may take longer.
+    match timeout(within, exchanger.authorization(subject, service, within * 9 / 10, node)).await {
         Ok(Ok(token)) => headers.insert(header::AUTHORIZATION, token),
         Ok(Err(ExchangeError::Refused)) => return Err(Rejection::NotExchanged),
         Ok(Err(ExchangeError::Unavailable)) | Err(_) => return Err(Rejection::NoCredentials),

@@ -127,8 +127,7 @@ pub(crate) async fn forward(
         return Err(Rejection::NoCredentials);
     }
     if let Some(ServiceCredentials::Exchange(exchanger)) = &service.credentials {
-        // Longer than the exchange's own timeout, which records the failure.
-        let within = deadlines.at_most(2 * TOKEN_WAIT);
+        let within = deadlines.at_most(TOKEN_WAIT);
         apart(|| caller_tokens::attach((exchanger, &service.service.name), context.caller_tokens, &mut request.headers, within)).await?;
     }
 

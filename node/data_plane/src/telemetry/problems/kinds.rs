@@ -74,7 +74,7 @@ kinds! {
     LoginFailing "login_failing" Problem 0 "hosts at which logins fail" "requests --reason E5311";
     IssuerUnreachable "issuer_unreachable" Problem 0 "providers whose issuer's keys cannot be fetched" "auth status";
     IntrospectionFailing "introspection_failing" Problem 0 "providers whose issuer does not answer about tokens" "auth status";
-    RevocationsOutdated "revocations_outdated" Problem 0 "revocation lists that are outdated or not used" "certificates";
+    RevocationsOutdated "revocations_outdated" Problem 0 "revocation lists that are outdated or not used" "events";
     ApiKeysRefused "api_keys_refused" Problem 0 "nodes that lack the pepper of some API keys" "keys list";
     RecordsFull "records_full" Problem 0 "record stores that are nearly full" "keys list";
     CertificateExpired "certificate_expired" Problem 0 "certificates that are missing or have expired" "certificates";

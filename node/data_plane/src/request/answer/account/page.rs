@@ -39,10 +39,11 @@ pub(super) fn content(
     };
     let plan = account["plan"].as_str().map_or(String::new(), |plan| format!(", with the plan <b>{}</b>", escaped(plan)));
     let limits = table("Limits", &account["limits"], &[("Limit", "name"), ("Allows", "allows"), ("Left", "left")]);
-    let usage = table("Usage in this month", &account["usage"]["days"], &[("Day (UTC)", "day"), ("Requests", "requests")]);
+    let usage =
+        table("Usage this month", &account["usage"]["days"], &[("Day (UTC)", "day"), ("Requests", "requests"), ("Refused", "refused")]);
     let gap = if account["usage"]["complete"] == false { "<p>A part of the usage is not available at the moment.</p>" } else { "" };
     format!(
-        "{start}{keys}{new}\n{limits}{usage}{gap}<p><small>Your account is <code>{}</code>{plan}.</small></p>",
+        "{start}{keys}{new}\n{limits}{usage}{gap}<p><small>Usage can be a minute old. Your account is <code>{}</code>{plan}.</small></p>",
         text(&account["client"])
     )
 }

@@ -40,6 +40,12 @@ pub(super) fn captured_variables(directives: &[Directive]) -> Names {
 impl<'a> Converter<'a> {
     /// Takes out of a server's `steps` those that can wait.
     pub(super) fn defer(&self, steps: &mut Vec<&'a Directive>, server: &Scope<'a>) -> Vec<Rc<Computation<'a>>> {
+        // A request that one location rewrites into another would run the steps after its path or its variables have changed.
+        let is_final = |it: &Directive| ["break", "redirect", "permanent"].contains(&it.arg(2));
+        let own = self.locations.iter().chain(self.named.values()).flat_map(|location| self.directives_of(location));
+        if own.flat_map(|it| [it].into_iter().chain(&it.block)).any(|it| it.name() == "rewrite" && !is_final(it)) {
+            return Vec::new();
+        }
         // `break` and `rewrite … last` skip the steps after them, and any `rewrite` changes what those before them have read.
         let has_rewrite = |step: &&Directive| [*step].into_iter().chain(&step.block).any(|it| ["rewrite", "break"].contains(&it.name()));
         let first_rewrite = steps.iter().copied().find(has_rewrite).map(|step| step.origin.serial);

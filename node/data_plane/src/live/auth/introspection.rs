@@ -111,7 +111,7 @@ impl Introspector {
             let (result, answer) = match self.call_in_turn(token, from, outbound).await {
                 None => {
                     let why = format!("it is not asked about new tokens from {from}, because too many were invalid or got no answer");
-                    *lock(&self.state.last_error) = Some(why);
+                    lock(&self.state.last_error).get_or_insert(why);
                     ("throttled", None)
                 }
                 Some(called) => {

@@ -73,7 +73,7 @@ kinds! {
     RefreshesFailing "refreshes_failing" Problem 0 "logins whose sessions cannot be refreshed" "requests";
     LoginFailing "login_failing" Problem 0 "hosts at which logins fail" "requests --reason E5311";
     IssuerUnreachable "issuer_unreachable" Problem 0 "providers whose issuer's keys cannot be fetched" "auth status";
-    IntrospectionFailing "introspection_failing" Problem 0 "providers whose issuer does not answer about tokens" "auth status";
+    IntrospectionFailing "introspection_failing" Problem 0 "providers that cannot check new tokens" "auth status";
     RevocationsOutdated "revocations_outdated" Problem 0 "revocation lists that are outdated or not used" "events";
     ApiKeysRefused "api_keys_refused" Problem 0 "nodes that lack the pepper of some API keys" "keys list";
     RecordsFull "records_full" Problem 0 "record stores that are nearly full" "keys list";

@@ -40,10 +40,7 @@ pub(super) fn captured_variables(directives: &[Directive]) -> Names {
 impl<'a> Converter<'a> {
     /// Takes out of a server's `steps` those that can wait.
     pub(super) fn defer(&self, steps: &mut Vec<&'a Directive>, server: &Scope<'a>) -> Vec<Rc<Computation<'a>>> {
-        // A request that one location rewrites into another would run the steps after its path or its variables have changed.
-        let is_final = |it: &Directive| ["break", "redirect", "permanent"].contains(&it.arg(2));
-        let own = self.locations.iter().chain(self.named.values()).flat_map(|location| self.directives_of(location));
-        if own.flat_map(|it| [it].into_iter().chain(&it.block)).any(|it| it.name() == "rewrite" && !is_final(it)) {
+        if self.needs_steps_in_order(steps, server) {
             return Vec::new();
         }
         // `break` and `rewrite … last` skip the steps after them, and any `rewrite` changes what those before them have read.
@@ -86,6 +83,19 @@ impl<'a> Converter<'a> {
         }
         steps.retain(|step| !all.iter().flat_map(|it| &it.steps).any(|other| std::ptr::eq(*other, *step)));
         all.into_iter().map(Rc::new).collect()
+    }
+
+    /// Whether a step could act otherwise if it ran later: because a variable of nginx's own is overwritten, or because an error page
+    /// leads on to other locations after a `return` has skipped the step.
+    fn needs_steps_in_order(&self, steps: &[&'a Directive], server: &Scope<'a>) -> bool {
+        let of_locations = self.locations.iter().chain(self.named.values()).flat_map(|location| self.directives_of(location));
+        let all: Vec<_> = of_locations.chain(steps.iter().copied()).flat_map(|it| [it].into_iter().chain(&it.block)).collect();
+        let has_error_page = server.blocks().flat_map(|block| &block.in_order).any(|it| it.name() == "error_page");
+        all.iter().any(|it| match it.name() {
+            "set" => !self.assigned.contains(&variable_name(it.arg(0))),
+            "rewrite" => has_error_page && !["break", "redirect", "permanent"].contains(&it.arg(2)),
+            _ => false,
+        })
     }
 
     /// Takes out of `deferred` what has to run before requests enter `location`, and returns its steps.

@@ -4,8 +4,9 @@
 //! a node cannot serve.
 
 use crate::{
-    AccessRules, AccountPolicy, AuthProvider, AuthRule, BodyOperation, BodyOperations, Expression, LimitMode, NetworkRules,
-    ProcessorConfig, ProcessorFailure, ProcessorWithRoute, RequiredValues, Route, RouteAction, RouteOperations, RouteRules,
+    AccessRules, AccountPolicy, AuthProvider, AuthRule, BodyOperation, BodyOperations, ClientAuth, Expression, LimitMode, ListenerConfig,
+    ListenerName, NetworkRules, ProcessorConfig, ProcessorFailure, ProcessorWithRoute, RequiredValues, Route, RouteAction, RouteOperations,
+    RouteRules,
 };
 use std::{collections::HashSet, sync::Arc};
 
@@ -23,6 +24,9 @@ pub struct Protection<'r> {
     processors: &'r [Arc<str>],
     /// The definitions of the route's external processors. If they are not given, comparisons treat processors with the same name as equal.
     definitions: &'r [ProcessorWithRoute],
+    /// The listeners of the node, if they are given, and the names of those to which the route is limited.
+    listeners: &'r [Arc<ListenerConfig>],
+    listens_on: &'r [ListenerName],
     refuses_all: bool,
     account: Option<&'r AccountPolicy>,
     operations: OperationList<'r>,
@@ -60,6 +64,8 @@ pub enum Guard {
     Operations,
     /// The bounds of the keys that callers create for themselves.
     Account,
+    /// The route's listeners refuse revoked client certificates.
+    Revocations,
 }
 
 impl Route {
@@ -75,8 +81,8 @@ impl Route {
             action,
             operations,
             operation,
-            // These choose the route. Each version and operation is a route with a protection of its own.
-            matcher: _,
+            matcher,
+            // Each version and operation is a route with a protection of its own.
             versions: _,
             // These refuse a request for its form or for the load, whoever its caller is.
             validate: _,
@@ -156,6 +162,8 @@ impl Route {
             of_defaults,
             processors,
             definitions: &[],
+            listeners: &[],
+            listens_on: &matcher.listeners,
             refuses_all,
             account: self.account().map(|account| &**account),
         }
@@ -167,6 +175,24 @@ impl<'r> Protection<'r> {
     /// settings, such as `mode`.
     pub fn with_processors(self, definitions: &'r [ProcessorWithRoute]) -> Self {
         Self { definitions, ..self }
+    }
+
+    /// Adds the node's listeners, so that comparisons include their revocation lists.
+    pub(crate) fn with_listeners(self, listeners: &'r [Arc<ListenerConfig>]) -> Self {
+        Self { listeners, ..self }
+    }
+
+    /// Returns the route's listeners that take client certificates, each with whether it has a revocation list.
+    fn revocation_checks(self) -> impl Iterator<Item = (&'r ListenerName, bool)> {
+        let own = self.listeners.iter().filter(move |listener| self.listens_on.is_empty() || self.listens_on.contains(&listener.name));
+        own.filter_map(|listener| {
+            let tls = listener.tls.as_ref()?;
+            (tls.client_auth != ClientAuth::None).then_some((&listener.name, tls.client_crl.is_some()))
+        })
+    }
+
+    pub(crate) fn checks_revocations(self) -> bool {
+        self.revocation_checks().any(|(_, has_list)| has_list)
     }
 
     /// Returns the protection that these access and network rules of `[defaults]` give, whichever providers callers use.
@@ -181,6 +207,8 @@ impl<'r> Protection<'r> {
             of_defaults: 0,
             processors: &[],
             definitions: &[],
+            listeners: &[],
+            listens_on: &[],
             refuses_all: false,
             account: None,
             operations: OperationList::Any,
@@ -200,8 +228,11 @@ impl<'r> Protection<'r> {
     /// Returns the kinds of access restriction by which `other` may refuse a request that `self` admits. A restriction that cannot be
     /// compared is included.
     pub fn lacks_of(self, other: Self) -> impl Iterator<Item = Guard> {
-        use Guard::{Account, Allow, Claims, Conditions, Credentials, Deny, Operations, Processors, Providers, Refusal, Roles, Scopes};
-        let all = [Refusal, Credentials, Providers, Scopes, Roles, Claims, Allow, Deny, Conditions, Processors, Operations, Account];
+        use Guard::{
+            Account, Allow, Claims, Conditions, Credentials, Deny, Operations, Processors, Providers, Refusal, Revocations, Roles, Scopes,
+        };
+        let all =
+            [Refusal, Credentials, Providers, Scopes, Roles, Claims, Allow, Deny, Conditions, Processors, Operations, Account, Revocations];
         let is_kept = move |guard| other.stages().all(|wanted| self.stages().any(|own| own.keeps(guard, wanted)));
         all.into_iter().filter(move |guard| !self.refuses_all && !is_kept(*guard))
     }
@@ -222,6 +253,10 @@ impl<'r> Protection<'r> {
         match guard {
             Guard::Operations => self.operations.is_within(other.operations),
             Guard::Account => self.account.zip(other.account).is_none_or(|(own, other)| own.is_within(other)),
+            Guard::Revocations => {
+                let was_unchecked = |name: &ListenerName| other.revocation_checks().any(|(own, has_list)| own == name && !has_list);
+                !other.checks_revocations() || self.revocation_checks().all(|(name, has_list)| has_list || was_unchecked(name))
+            }
             Guard::Refusal => !other.refuses_all,
             Guard::Credentials => {
                 let is_for_exempt = !self.networks.allow.is_empty() && is_within(&self.networks.allow, exempt);
@@ -357,6 +392,7 @@ impl Guard {
             Self::Processors => "process",
             Self::Operations => "operations",
             Self::Account => "account",
+            Self::Revocations => "client_crl",
         }
     }
 }

@@ -37,9 +37,14 @@ pub(super) fn weakened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Ve
 
 fn of_routes(judge: Judge<'_>) -> Vec<Arc<str>> {
     let Judge { old, new, .. } = judge;
-    // A route loses a guard with a processor that goes into shadow mode, and is still the same route.
+    // A route loses a guard with a processor that goes into shadow mode or a listener that drops its list, and is still the same route.
     let is_same = |(a, b): (&ProcessorWithRoute, &ProcessorWithRoute)| a.config.eq_ignoring_place(&b.config);
-    let (old_routes, new_routes) = match judge.loss == Loss::Weakened && !old.processors.iter().zip(&new.processors).all(is_same) {
+    let lists = |gateway: &GatewayConfig| {
+        let with_tls = gateway.listeners.iter().filter_map(|listener| Some((listener.name.clone(), listener.tls.as_ref()?)));
+        with_tls.map(|(name, tls)| (name, tls.client_auth, tls.client_crl.is_some())).collect::<Vec<_>>()
+    };
+    let are_alike = || old.processors.iter().zip(&new.processors).all(is_same) && lists(old) == lists(new);
+    let (old_routes, new_routes) = match judge.loss == Loss::Weakened && !are_alike() {
         true => (old.routes.as_slice(), new.routes.as_slice()),
         false => super::routes_that_may_differ(old, new),
     };

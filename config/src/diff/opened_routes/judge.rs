@@ -25,7 +25,8 @@ impl Judge<'_> {
         if self.loss == Loss::Opened {
             was.protection().is_protected()
         } else {
-            was.protection().has_guards() || was.body_operations().is_some()
+            let protection = was.protection().with_listeners(&self.old.listeners);
+            protection.has_guards() || protection.checks_revocations() || was.body_operations().is_some()
         }
     }
 
@@ -47,8 +48,9 @@ impl Judge<'_> {
     /// count, nor does a change within an auth provider.
     fn lacking(self, was: &Route, is: &Route) -> Vec<Guard> {
         let names = |route: &Route| (route.auth_rule, route.providers.iter().map(|it| (it.name.clone(), it.mode)).collect::<Vec<_>>());
-        let before = was.protection().with_processors(&self.old.processors);
-        let all: Vec<Guard> = is.protection().with_processors(&self.new.processors).lacks_of(before).collect();
+        let before = was.protection().with_processors(&self.old.processors).with_listeners(&self.old.listeners);
+        let all: Vec<Guard> =
+            is.protection().with_processors(&self.new.processors).with_listeners(&self.new.listeners).lacks_of(before).collect();
         let counts = |guard: &Guard| !all.contains(&Guard::Refusal) && (*guard != Guard::Providers || names(was) != names(is));
         all.iter().copied().filter(counts).collect()
     }

@@ -132,7 +132,7 @@ impl ExplainContext<'_> {
             facts: parsed.connection_facts(settings.tls.is_some()),
             tls: settings.tls.as_deref().map(|tls| (tls, parsed.server_name.as_deref())),
         };
-        let certificate = request.certificate.as_deref().map(certificate_of_pem).transpose()?;
+        let certificate = request.certificate.as_deref().map(certificate_of_pem).transpose().map_err(|error| error.to_string())?;
         let began = self.world.now();
         let mut hooks = ExplainHooks {
             context: self,

@@ -14,15 +14,15 @@ mod login;
 mod password_file;
 mod saved_keys;
 
-pub use client_certificate::certificate_of_pem;
 pub(crate) use client_certificate::read_certificate;
+pub use client_certificate::{NotPemCertificate, certificate_of_pem};
 pub(crate) use external::{ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, RefusedResponse, edit_headers, refusal};
 pub(crate) use introspection::{IntrospectionRefusal, Introspector};
 pub use issuer::Issuer;
 pub use issuer_keys::IssuerKeysTask;
 pub(crate) use issuer_keys::{FetchedKeys, FetchingMember, serve_to_peer};
-pub(crate) use login::{GrantError, LiveLogin, RefreshOrder, RefreshingMember};
-pub use password_file::LoginAttempt;
+pub(crate) use login::{GrantError, LiveLogin, LoginError, RefreshOrder, RefreshingMember};
+pub use password_file::{LoginAttempt, PasswordFileError, PasswordLineError};
 pub(crate) use password_file::{PasswordFile, PasswordRefusal};
 
 use crate::{
@@ -58,6 +58,7 @@ pub enum AuthSetupError {
     Tls(TlsError),
     Unreadable { file: PathBuf, error: io::Error },
     Content { file: Option<PathBuf>, why: String },
+    Passwords { file: PathBuf, error: Box<PasswordFileError> },
 }
 
 impl LiveAuthMethod {
@@ -121,7 +122,7 @@ impl LiveAuthMethod {
                     Some(before) => Self::Basic(before.clone()),
                     None => {
                         let parsed = PasswordFile::parse(&content, [shared.world.random_u64(), shared.world.random_u64()]);
-                        let parsed = parsed.map_err(|why| AuthSetupError::Content { file: Some(file.clone()), why })?;
+                        let parsed = parsed.map_err(|error| AuthSetupError::Passwords { file: file.clone(), error: Box::new(error) })?;
                         Self::Basic(Arc::new(parsed))
                     }
                 }
@@ -160,6 +161,7 @@ impl fmt::Display for AuthSetupError {
             Self::Unreadable { file, error } => write!(f, "`{}` cannot be read: {error}", file.display()),
             Self::Content { file: Some(file), why } => write!(f, "`{}` cannot be used: {why}", file.display()),
             Self::Content { file: None, why } => f.write_str(why),
+            Self::Passwords { file, error } => write!(f, "`{}` cannot be used: {error}", file.display()),
         }
     }
 }

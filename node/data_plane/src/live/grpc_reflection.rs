@@ -6,12 +6,12 @@
 use crate::{
     live::{current_snapshot::CurrentSnapshot, grpc_methods::log_unmapped_paths, snapshot::LiveService},
     outbound::{
-        http_client::{BodyLimit, HttpTarget},
+        http_client::{BodyLimit, HttpClientError, HttpTarget},
         upstream::Upstream,
     },
     protocol::{
         tls::ReadFile,
-        transcoding::{ANSWER_MAX, MessageCoding, REFLECTION_PATHS, ReflectionDialogue, Transcoder},
+        transcoding::{ANSWER_MAX, DefinitionError, MessageCoding, REFLECTION_PATHS, ReflectionDialogue, Transcoder},
     },
     telemetry::log,
 };
@@ -104,11 +104,12 @@ impl ReflectedMethods {
     }
 
     /// Builds a transcoder from an encoded descriptor set and uses it from now on. Returns false if these definitions are already in use.
-    fn adopt(&self, definitions: Vec<u8>) -> Result<bool, String> {
+    fn adopt(&self, definitions: Vec<u8>) -> Result<bool, ReflectionError> {
         if self.state().definitions == definitions && self.transcoder.load().is_some() {
             return Ok(false);
         }
-        let transcoder = Transcoder::from_descriptor_set(&self.settings, &definitions).map_err(|error| error.message)?;
+        let transcoder =
+            Transcoder::from_descriptor_set(&self.settings, &definitions).map_err(|error| ReflectionError::Definitions(Box::new(error)))?;
         self.transcoder.store(Some(Arc::new(transcoder)));
         self.state().definitions = definitions;
         Ok(true)
@@ -135,7 +136,7 @@ impl BackgroundTask for ReflectionTask {
             loop {
                 let asked = self.ask().await;
                 let outcome = asked.and_then(|definitions| self.methods.adopt(definitions));
-                if outcome == Ok(true) {
+                if matches!(outcome, Ok(true)) {
                     log::write_line(format_args!("grpc: service {} has described its methods", self.service));
                     self.log_unmapped_paths();
                     self.keep(&*self.world).await;
@@ -148,7 +149,8 @@ impl BackgroundTask for ReflectionTask {
                         tokio::time::sleep(RETRY_MIN).await;
                         let _ = tokio::time::timeout(REFRESH, self.methods.wanted.notified()).await;
                     }
-                    Err(why) => {
+                    Err(error) => {
+                        let why = error.to_string();
                         let before = self.methods.state().error.replace(why.clone());
                         // A reason is logged once, and not with each attempt.
                         if before.as_ref() != Some(&why) {
@@ -174,16 +176,16 @@ impl ReflectionTask {
         }
     }
 
-    async fn ask(&self) -> Result<Vec<u8>, String> {
-        let live = self.snapshot.load().service(&self.service).cloned().ok_or("it is not configured any more")?;
+    async fn ask(&self) -> Result<Vec<u8>, ReflectionError> {
+        let live = self.snapshot.load().service(&self.service).cloned().ok_or(ReflectionError::NotConfigured)?;
         let upstreams = live.endpoints.load().upstreams.clone();
-        let mut last = "it has no endpoint".to_string();
+        let mut last = ReflectionError::NoEndpoint;
         for upstream in upstreams.iter().take(ENDPOINTS_MAX) {
             for path in REFLECTION_PATHS {
                 match ask_endpoint(&live, upstream, path, &*self.world).await {
                     Ok(definitions) => return Ok(definitions),
-                    Err(AskError::Unimplemented) => last = "it does not implement grpc.reflection".to_string(),
-                    Err(AskError::Other(why)) => {
+                    Err(ReflectionError::Unimplemented) => last = ReflectionError::Unimplemented,
+                    Err(why) => {
                         last = why;
                         break;
                     }
@@ -203,28 +205,43 @@ impl ReflectionTask {
     }
 }
 
-enum AskError {
+/// Why a service has not described its methods.
+#[derive(Debug, thiserror::Error)]
+enum ReflectionError {
+    #[error("it is not configured any more")]
+    NotConfigured,
+    #[error("it has no endpoint")]
+    NoEndpoint,
+    #[error("it does not implement grpc.reflection")]
     Unimplemented,
-    Other(String),
+    #[error(transparent)]
+    Call(#[from] HttpClientError),
+    #[error("the call ends with gRPC status {0}")]
+    Status(u32),
+    #[error("it does not speak gRPC")]
+    NotGrpc,
+    #[error("{why}")]
+    Answer { why: String },
+    #[error("{}", .0.message)]
+    Definitions(Box<DefinitionError>),
 }
 
-async fn ask_endpoint(live: &LiveService, upstream: &Upstream, path: &'static str, world: &dyn World) -> Result<Vec<u8>, AskError> {
+async fn ask_endpoint(live: &LiveService, upstream: &Upstream, path: &'static str, world: &dyn World) -> Result<Vec<u8>, ReflectionError> {
     let tls = upstream.tls();
     let target = HttpTarget::direct(&upstream.target, tls.as_deref(), &upstream.target.authority);
     let mut dialogue = ReflectionDialogue::new(live.service.grpc.as_ref().map_or(&[], |grpc| &grpc.services));
     let mut questions = Some(dialogue.begin());
     while let Some(messages) = questions {
         let request = request(live, path, messages, world.now());
-        let answer = target.send(world, request, TIMEOUT, BodyLimit::Whole(ANSWER_MAX)).await;
-        let answer = answer.map_err(|error| AskError::Other(error.to_string()))?;
+        let answer = target.send(world, request, TIMEOUT, BodyLimit::Whole(ANSWER_MAX)).await?;
         match answer.grpc_status() {
             Some(0) => {}
-            Some(UNIMPLEMENTED) => return Err(AskError::Unimplemented),
-            Some(status) => return Err(AskError::Other(format!("the call ends with gRPC status {status}"))),
-            None => return Err(AskError::Other("it does not speak gRPC".to_string())),
+            Some(UNIMPLEMENTED) => return Err(ReflectionError::Unimplemented),
+            Some(status) => return Err(ReflectionError::Status(status)),
+            None => return Err(ReflectionError::NotGrpc),
         }
         let coding = answer.headers.get("grpc-encoding").and_then(|name| MessageCoding::named(name.as_bytes()));
-        questions = dialogue.answered(&answer.body, coding).map_err(AskError::Other)?;
+        questions = dialogue.answered(&answer.body, coding).map_err(|why| ReflectionError::Answer { why })?;
     }
     Ok(dialogue.into_descriptor_set())
 }

@@ -90,6 +90,11 @@ impl HttpResponse {
     }
 }
 
+/// Returns what a message about an unexpected status adds if that status is a redirect.
+pub(crate) fn redirect_note(status: &StatusCode) -> &'static str {
+    if status.is_redirection() { "; redirects are not followed" } else { "" }
+}
+
 /// Why an HTTP request that shoal sends on its own behalf has failed.
 #[derive(Debug)]
 pub enum HttpClientError {
@@ -108,6 +113,8 @@ pub enum HttpClientError {
     Closed,
     TimedOut,
 }
+
+impl std::error::Error for HttpClientError {}
 
 impl fmt::Display for HttpClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

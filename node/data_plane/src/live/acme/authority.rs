@@ -3,7 +3,7 @@
 use crate::{
     outbound::{
         Outbound,
-        http_client::{BodyLimit, FetchOptions, fetch},
+        http_client::{BodyLimit, FetchOptions, HttpClientError, fetch, redirect_note},
     },
     protocol::field_values::retry_after,
     protocol::tls::{SystemRoots, TlsError, UpstreamTls},
@@ -37,6 +37,17 @@ pub(super) struct Authority {
     /// Whether `http://` URLs are allowed, which they are if the ACME directory has such a URL.
     is_plain: bool,
     latest: Arc<Mutex<Option<AnswerHead>>>,
+}
+
+/// Why a request to the CA has brought neither a result nor an ACME problem document.
+#[derive(Debug, thiserror::Error)]
+enum CaRequestError {
+    #[error("the CA names {url}, which is not https")]
+    NotHttps { url: String },
+    #[error("{url}: {source}")]
+    Fetch { url: String, source: HttpClientError },
+    #[error("{url} answers {}{}", .status.as_u16(), redirect_note(.status))]
+    Status { url: String, status: StatusCode },
 }
 
 /// Loads the TLS settings for connections to the ACME CA, and reads the file `ca`. Blocks.
@@ -73,11 +84,11 @@ impl Authority {
         serde_json::from_slice(response.body()).ok()
     }
 
-    async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
+    async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Bytes>, CaRequestError> {
         *lock(&self.latest) = None;
         let url = request.uri().to_string();
         if !self.is_plain && !url.starts_with("https://") {
-            return Err(format!("the CA names {url}, which is not https"));
+            return Err(CaRequestError::NotHttps { url });
         }
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(concat!("shoal/", env!("CARGO_PKG_VERSION"))));
         let Outbound { world, proxy, upstreams, .. } = &*self.outbound;
@@ -89,15 +100,14 @@ impl Authority {
             within: TIMEOUT,
             body: BodyLimit::Whole(ANSWER_MAX),
         };
-        let mut answer = fetch(&**world, request, options).await.map_err(|error| format!("{url}: {error}"))?;
+        let mut answer = fetch(&**world, request, options).await.map_err(|source| CaRequestError::Fetch { url: url.clone(), source })?;
         *lock(&self.latest) =
             Some((answer.status, retry_after(&answer.headers, Some(world.wall_time())).map(|wait| wait.as_secs_f64().ceil() as u64)));
         // The library would add it to the system's clock, and panic at a large number.
         answer.headers.remove(header::RETRY_AFTER);
         let is_problem = || serde_json::from_slice::<Value>(&answer.body).is_ok_and(|problem| problem["type"].is_string());
         if !answer.status.is_success() && !is_problem() {
-            let note = if answer.status.is_redirection() { "; redirects are not followed" } else { "" };
-            return Err(format!("{url} answers {}{note}", answer.status.as_u16()));
+            return Err(CaRequestError::Status { url, status: answer.status });
         }
         let mut response = Response::new(Bytes::from(answer.body));
         (*response.status_mut(), *response.headers_mut()) = (answer.status, answer.headers);

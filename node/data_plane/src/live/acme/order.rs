@@ -6,7 +6,7 @@ use super::{
     schedule::{self, ATTEMPT_MAX, OrderFailure},
 };
 use crate::{
-    protocol::tls::IssuedCertificate,
+    protocol::tls::{IssuedCertificate, TlsError},
     records::acme::{AcmeGroup as _, OpenOrder, PendingChallenge, SealedKey, StoredAccount, StoredCertificate, account_id, name_id},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -51,6 +51,28 @@ pub(super) struct Ordering<'a> {
     /// The ACME order that the CA has accepted, if any. `is_hopeless` says whether it can no longer yield a certificate.
     pub(super) open: Option<OpenOrder>,
     pub(super) is_hopeless: bool,
+}
+
+/// Why an ACME order cannot go on although the CA has reported no problem.
+#[derive(Debug, thiserror::Error)]
+enum OrderError {
+    #[error("the key of the order cannot be read")]
+    UnreadableKey,
+    #[error("the CA has not issued the certificate")]
+    NotIssued,
+    #[error("what the CA has issued cannot be used: {0}")]
+    Unusable(#[source] TlsError),
+    /// The decoder's error is left out, because it quotes a byte of the key.
+    #[error("the key of `external_account` is not base64")]
+    AccountKey,
+    #[error("the CA does not offer the HTTP-01 challenge")]
+    NoChallenge,
+    #[error("the token of the CA's challenge is too long")]
+    LongToken,
+    #[error("the CA has declared the order invalid, without a reason")]
+    Invalid,
+    #[error("this node has not joined its cluster yet")]
+    NoKeyring,
 }
 
 impl Ordering<'_> {
@@ -105,7 +127,7 @@ impl Ordering<'_> {
         if let Some(sealed) = open.key {
             let key = self.acme.records.unseal(&sealed).and_then(|der| KeyPair::try_from(der).ok());
             self.is_hopeless = key.is_none();
-            return Ok((key.ok_or_else(|| other("the key of the order cannot be read"))?, sealed));
+            return Ok((key.ok_or_else(|| other(OrderError::UnreadableKey))?, sealed));
         }
         let key = KeyPair::generate().map_err(other)?;
         let sealed = self.seal(key.serialized_der())?;
@@ -136,13 +158,13 @@ impl Ordering<'_> {
         self.wait_while(&mut order, OrderStatus::Processing, &mut repeats).await?;
         let chain = loop {
             match order.certificate().await {
-                Ok(chain) => break chain.ok_or_else(|| other("the CA has not issued the certificate"))?,
+                Ok(chain) => break chain.ok_or_else(|| other(OrderError::NotIssued))?,
                 Err(error) => self.wait_to_repeat(error, &mut repeats).await?,
             }
         };
         let issued = IssuedCertificate::new(self.name, &chain, key.serialize_der());
         self.is_hopeless = issued.is_err();
-        let issued = issued.map_err(|error| other(format!("what the CA has issued cannot be used: {error}")))?;
+        let issued = issued.map_err(|error| other(OrderError::Unusable(error)))?;
         let host = self.name.clone();
         let directory = self.config.directory.clone();
         let ordered_by = self.acme.records.origin.clone();
@@ -232,7 +254,7 @@ impl Ordering<'_> {
         let wanted = NewAccount { contact: &texts(&contact), terms_of_service_agreed: true, only_return_existing: false };
         let external = self.config.external_account.as_ref().map(|external| {
             let digits = external.key.reveal().trim_end_matches('=').replace('+', "-").replace('/', "_");
-            let key = URL_SAFE_NO_PAD.decode(digits).map_err(|_| other("the key of `external_account` is not base64"))?;
+            let key = URL_SAFE_NO_PAD.decode(digits).map_err(|_| other(OrderError::AccountKey))?;
             Ok::<_, Error>(ExternalAccountKey::new(external.id.to_string(), &key))
         });
         let builder = Account::builder_with_http(Box::new(self.authority.clone()));
@@ -268,9 +290,9 @@ impl Ordering<'_> {
             }
             let challenge = authorization.challenge(ChallengeType::Http01);
             self.is_hopeless = challenge.as_ref().is_none_or(|challenge| challenge.token.len() > TOKEN_MAX);
-            let mut challenge = challenge.ok_or_else(|| other("the CA does not offer the HTTP-01 challenge"))?;
+            let mut challenge = challenge.ok_or_else(|| other(OrderError::NoChallenge))?;
             if self.is_hopeless {
-                return Err(other("the token of the CA's challenge is too long"));
+                return Err(other(OrderError::LongToken));
             }
             // An earlier attempt has asked for it.
             if challenge.status != ChallengeStatus::Pending {
@@ -307,7 +329,7 @@ impl Ordering<'_> {
             let challenges = authorization.refresh().await.map_or(&[][..], |state| &state.challenges);
             problem = challenges.iter().find_map(|challenge| challenge.error.clone()).or(problem);
         }
-        Err(problem.map_or_else(|| other("the CA has declared the order invalid, without a reason"), Error::Api))
+        Err(problem.map_or_else(|| other(OrderError::Invalid), Error::Api))
     }
 
     fn contact(&self) -> Vec<String> {
@@ -315,7 +337,7 @@ impl Ordering<'_> {
     }
 
     fn seal(&self, key: &[u8]) -> Result<SealedKey, Error> {
-        self.acme.records.seal(key).ok_or_else(|| other("this node has not joined its cluster yet"))
+        self.acme.records.seal(key).ok_or_else(|| other(OrderError::NoKeyring))
     }
 }
 
@@ -336,8 +358,8 @@ fn repeat_wait(answer: Option<(StatusCode, Option<u64>)>) -> Option<Duration> {
     seconds.map(Duration::from_secs).filter(|wait| *wait <= POLL_WAIT_MAX)
 }
 
-pub(super) fn other(error: impl ToString) -> Error {
-    Error::Other(error.to_string().into())
+pub(super) fn other(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::Other(Box::new(error))
 }
 
 fn texts(all: &[String]) -> Vec<&str> {

@@ -13,7 +13,7 @@ use super::{
     seconds, settings_hash, time_of,
 };
 use crate::{
-    protocol::tls::IssuedCertificate,
+    protocol::tls::{IssuedCertificate, TlsError},
     records::{
         acme::{AcmeGroup as _, AuthorityPause, OpenOrder, StoredCertificate, name_id},
         clients::format_date,
@@ -165,7 +165,8 @@ impl Acme {
     }
 
     async fn order(&self, config: &AcmeConfig, name: &Arc<str>) -> Result<(StoredCertificate, IssuedCertificate), OrderFailure> {
-        let authority = self.authority(config).await.map_err(|text| OrderFailure { text, ..OrderFailure::default() })?;
+        let authority =
+            self.authority(config).await.map_err(|error| OrderFailure { text: error.to_string(), ..OrderFailure::default() })?;
         let replaces = self.state().advice.get(name).filter(|advice| advice.renewal.is_some()).map(|advice| advice.id.clone());
         let failures = self.latest_attempt(config, name).failures;
         let mut ordering = Ordering { acme: self, config, authority, name, replaces, failures, open: None, is_hopeless: false };
@@ -175,10 +176,10 @@ impl Acme {
         }
     }
 
-    async fn authority(&self, config: &AcmeConfig) -> Result<Authority, String> {
+    async fn authority(&self, config: &AcmeConfig) -> Result<Authority, TlsError> {
         let config = config.clone();
         let outbound = self.outbound.clone();
-        offload(&*self.outbound.world, move || Authority::new(&config, outbound).map_err(|error| error.to_string())).await
+        offload(&*self.outbound.world, move || Authority::new(&config, outbound)).await
     }
 
     /// Keeps asking the ACME CA when each certificate should be renewed (RFC 9773). The CA may advise an early renewal, for instance before

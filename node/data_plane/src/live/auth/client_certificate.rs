@@ -56,10 +56,15 @@ pub(crate) fn read_certificate(der: &[u8]) -> Option<ShownCertificate> {
     Some(ShownCertificate::new(common.chain(alternatives).collect(), text_of, not_after))
 }
 
+/// The text has no readable certificate. The parser's error is left out, because it may quote a private key.
+#[derive(Debug, thiserror::Error)]
+#[error("`certificate` is not a PEM certificate")]
+pub struct NotPemCertificate;
+
 /// Reads the first certificate of a PEM string.
-pub fn certificate_of_pem(pem: &str) -> Result<ShownCertificate, String> {
+pub fn certificate_of_pem(pem: &str) -> Result<ShownCertificate, NotPemCertificate> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok().and_then(|der| read_certificate(&der));
-    certificate.ok_or_else(|| "`certificate` is not a PEM certificate".to_string())
+    certificate.ok_or(NotPemCertificate)
 }
 
 /// Formats a distinguished name by RFC 4514, in ASCII: the last attribute first, with escapes, so that no value can pass for another

@@ -6,6 +6,7 @@
 
 mod cached;
 mod connections;
+mod error;
 mod grpc_check;
 mod header_edit;
 mod http_check;
@@ -18,7 +19,7 @@ use super::AuthSetupError;
 use crate::{
     outbound::{
         answer_cache::AnswerCache,
-        http_client::{HttpClientError, parse_url},
+        http_client::parse_url,
         upstream::{OutageHistory, PrivateConnections, Upstream, Upstreams},
     },
     protocol::tls::UpstreamTls,
@@ -29,6 +30,7 @@ use actors::credentials::{forgotten::ForgottenAnswers, identity::Identity};
 use bytes::Bytes;
 use cluster::{World, lock};
 use config::{EndpointProtocol, ExternalAuthPolicy, ExternalAuthProtocol, ProviderName};
+use error::ExternalAuthError;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use std::{
     collections::HashMap,
@@ -116,7 +118,7 @@ pub(crate) enum ExternalRefusal {
 pub(crate) type RefusedResponse = Arc<Response<Bytes>>;
 
 /// The authorization service's decision to accept or refuse a request, or why its answer is unusable.
-type Judgement = Result<Result<ExternalAccept, RefusedResponse>, String>;
+type Judgement = Result<Result<ExternalAccept, RefusedResponse>, ExternalAuthError>;
 
 impl ExternalAuthRequest<'_> {
     /// Whether shoal has written this header to identify the caller. The authorization service gets it even if `request_headers` omits it.
@@ -201,7 +203,7 @@ impl ExternalAuth {
             Ok(judged) => judged,
             Err(_elapsed) => {
                 self.upstream.forget_shared();
-                Err(HttpClientError::TimedOut.to_string())
+                Err(ExternalAuthError::TimedOut)
             }
         };
         self.record(judged.as_ref().err(), &**world);
@@ -220,7 +222,7 @@ impl ExternalAuth {
         };
         request.headers_mut().extend(asked.trace.clone());
         let _permit = self.exchanges.acquire().await.expect("the semaphore is never closed");
-        let answer = connections::send(&self.upstream, &request, asked, world).await.map_err(|error| error.to_string())?;
+        let answer = connections::send(&self.upstream, &request, asked, world).await?;
         match self.policy.protocol {
             ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp => http_check::judge(&self.policy, asked, answer),
             ExternalAuthProtocol::Opa => opa_check::judge(asked, &answer, || self.log_undefined()),
@@ -237,7 +239,7 @@ impl ExternalAuth {
     }
 
     /// Logs when the authorization service begins to fail and when it works again, not each failed request.
-    fn record(&self, failure: Option<&String>, world: &dyn World) {
+    fn record(&self, failure: Option<&ExternalAuthError>, world: &dyn World) {
         if failure.is_none() && !self.is_failing.load(Relaxed) {
             return;
         }
@@ -246,7 +248,7 @@ impl ExternalAuth {
         let provider = &self.provider;
         let service = self.upstream.target.endpoint_name();
         match failure {
-            Some(why) if outages.record_failure(why.as_str().into(), world.now()) => {
+            Some(why) if outages.record_failure(why.to_string().into(), world.now()) => {
                 log::write_line(format_args!("auth: {provider}: {service} does not decide about callers, so they get 503: {why}"));
             }
             None if outages.record_success() => log::write_line(format_args!("auth: {provider}: {service} decides about callers again")),

@@ -2,7 +2,10 @@
 
 mod refusal_budget;
 
-use super::{issuer_document, issuer_keys};
+use super::{
+    issuer_document,
+    issuer_keys::{self, IssuerError},
+};
 use crate::{
     live::snapshot::SharedState,
     outbound::{
@@ -46,6 +49,25 @@ pub(crate) enum IntrospectionRefusal {
     Unavailable,
 }
 
+/// Why the issuer has not said whether a token is valid. No variant holds the token or the body of an answer.
+#[derive(Debug, thiserror::Error)]
+enum IntrospectionError {
+    #[error("it is not asked about new tokens from {from}, because too many were invalid or got no answer")]
+    Throttled { from: IpAddr },
+    #[error("{issuer}: {}", HttpClientError::TimedOut)]
+    TimedOut { issuer: String },
+    #[error("{why}")]
+    ClientProof { why: String },
+    #[error("the introspection endpoint is not an address: {0}")]
+    Address(#[source] http::Error),
+    #[error(transparent)]
+    Issuer(#[from] IssuerError),
+    #[error("{url}: its answer is not JSON with `active`")]
+    NoVerdict { url: Arc<str> },
+    #[error("{url}: {description}")]
+    Status { url: Arc<str>, description: String },
+}
+
 type Answer = Result<Arc<Identity>, IntrospectionRefusal>;
 
 pub struct Introspector {
@@ -67,7 +89,7 @@ struct IntrospectionState {
     new_calls: Semaphore,
     known_calls: Semaphore,
     budget: Mutex<RefusalBudget>,
-    last_error: Mutex<Option<String>>,
+    last_error: Mutex<Option<IntrospectionError>>,
 }
 
 impl Introspector {
@@ -110,13 +132,17 @@ impl Introspector {
         let call = async {
             let (result, answer) = match self.call_in_turn(token, from, outbound).await {
                 None => {
-                    let why = format!("it is not asked about new tokens from {from}, because too many were invalid or got no answer");
+                    let why = IntrospectionError::Throttled { from };
                     lock(&self.state.last_error).get_or_insert(why);
                     ("throttled", None)
                 }
-                Some(called) => {
-                    *lock(&self.state.last_error) = called.as_ref().err().cloned();
-                    (called.as_ref().map_or("failed", |(answer, _)| if answer.is_ok() { "granted" } else { "refused" }), called.ok())
+                Some(Ok((answer, reuse))) => {
+                    *lock(&self.state.last_error) = None;
+                    (if answer.is_ok() { "granted" } else { "refused" }, Some((answer, reuse)))
+                }
+                Some(Err(error)) => {
+                    *lock(&self.state.last_error) = Some(error);
+                    ("failed", None)
                 }
             };
             self.metrics.counter(&INTROSPECTIONS, &[self.provider.as_str(), result]).add(1);
@@ -126,7 +152,7 @@ impl Introspector {
     }
 
     /// Returns `None` if the call is beyond the budget. Tokens that have been valid need none, and wait behind no others.
-    async fn call_in_turn(&self, token: &[u8], from: IpAddr, outbound: &Outbound) -> Option<Result<(Answer, Reuse), String>> {
+    async fn call_in_turn(&self, token: &[u8], from: IpAddr, outbound: &Outbound) -> Option<Result<(Answer, Reuse), IntrospectionError>> {
         let (state, world) = (&*self.state, &*outbound.world);
         let is_new = !state.answers.was_granted(token);
         if is_new && !lock(&state.budget).has_room(from, world.now()) {
@@ -143,29 +169,33 @@ impl Introspector {
             }
             Some(called)
         };
-        let timed_out = || Some(Err(format!("{}: {}", self.policy.issuer, HttpClientError::TimedOut)));
+        let timed_out = || Some(Err(IntrospectionError::TimedOut { issuer: self.policy.issuer.to_string() }));
         timeout(self.policy.timeout, call).await.unwrap_or_else(|_elapsed| timed_out())
     }
 
-    async fn call(&self, token: &[u8], outbound: &Outbound) -> Result<(Answer, Reuse), String> {
+    async fn call(&self, token: &[u8], outbound: &Outbound) -> Result<(Answer, Reuse), IntrospectionError> {
         let wall = outbound.world.wall_time();
         let (url, secret_in) = self.endpoint(outbound).await?;
-        let proof = self.proof.show(&self.policy.client, &url, secret_in, &*outbound.world).await?;
+        let proof = self
+            .proof
+            .show(&self.policy.client, &url, secret_in, &*outbound.world)
+            .await
+            .map_err(|why| IntrospectionError::ClientProof { why })?;
         let request = proof.post(&url, &[("token", &String::from_utf8_lossy(token)), ("token_type_hint", "access_token")]);
-        let request = request.map_err(|error| format!("the introspection endpoint is not an address: {error}"))?;
+        let request = request.map_err(IntrospectionError::Address)?;
         let response = issuer_keys::send(outbound, (&self.provider, Some(&self.tls)), request, self.policy.timeout).await?;
         let members: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let identity = match (response.status.as_u16(), members["active"].as_bool(), members) {
             (200, Some(true), Value::Object(members)) => introspection::identify(&self.tokens, Claims::new(members), wall),
             (200, Some(false), _) => Err(TokenRefusal::Inactive),
-            (200, ..) => return Err(format!("{url}: its answer is not JSON with `active`")),
+            (200, ..) => return Err(IntrospectionError::NoVerdict { url }),
             (400, _, members) if members["error"] == "unsupported_token_type" => Err(TokenRefusal::Inactive),
             (_, _, members) => {
                 let status = response.status;
                 if status == StatusCode::NOT_FOUND || status.is_redirection() {
                     *self.state.endpoint.lock().await = None;
                 }
-                return Err(format!("{url}: {}", proof.describe_failure(status, &members)));
+                return Err(IntrospectionError::Status { url, description: proof.describe_failure(status, &members) });
             }
         };
         Ok(match identity {
@@ -178,7 +208,7 @@ impl Introspector {
         })
     }
 
-    async fn endpoint(&self, outbound: &Outbound) -> Result<(Arc<str>, SecretPlace), String> {
+    async fn endpoint(&self, outbound: &Outbound) -> Result<(Arc<str>, SecretPlace), IssuerError> {
         if let Some(url) = &self.policy.url {
             return Ok((url.clone(), SecretPlace::Header));
         }
@@ -193,7 +223,7 @@ impl Introspector {
 
     /// Why the last call has failed, or was not sent.
     pub fn last_error(&self) -> Option<String> {
-        lock(&self.state.last_error).clone()
+        lock(&self.state.last_error).as_ref().map(ToString::to_string)
     }
 
     pub fn certificate(&self) -> Option<(&Path, SystemTime)> {

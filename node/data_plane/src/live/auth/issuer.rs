@@ -1,7 +1,7 @@
 //! Verifies the JWTs of one issuer. If a token is signed with an unknown key, its request waits until the issuer's keys have been fetched
 //! again.
 
-use super::{AuthSetupError, saved_keys::SavedKeys};
+use super::{AuthSetupError, issuer_keys::IssuerKeysError, saved_keys::SavedKeys};
 use crate::protocol::tls::{ReadFile, UpstreamTls};
 use actors::credentials::{
     api_keys::ApiKeyRegistry,
@@ -72,7 +72,7 @@ pub(super) struct FetchState {
     begun: u64,
     /// The URL of the key set, from the issuer's OpenID configuration.
     pub(super) key_set_url: Option<String>,
-    pub(super) last_error: Option<String>,
+    pub(super) last_error: Option<Arc<IssuerKeysError>>,
     /// Whether another member relies on this node for the next fetch of the JWT issuer's signing keys.
     pub(super) fetches_for_others: bool,
     /// The node that has fetched the JWT issuer's signing keys; `None` for this one.
@@ -284,7 +284,7 @@ impl Issuer {
             fetched: state.as_ref().and_then(|state| state.refresh.fetched()),
             next_fetch: state.as_ref().map(|state| state.refresh.due()),
             fetched_by: state.as_ref().and_then(|state| state.fetched_by.clone()),
-            last_error: state.as_ref().and_then(|state| state.last_error.clone()),
+            last_error: state.as_ref().and_then(|state| state.last_error.as_ref().map(ToString::to_string)),
         }
     }
 

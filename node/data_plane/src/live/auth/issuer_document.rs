@@ -21,15 +21,37 @@ pub(crate) struct LoginEndpoints {
     pub(crate) names_issuer: bool,
 }
 
+/// Why an issuer's OpenID configuration cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum IssuerDocumentError {
+    #[error("its OpenID configuration is not JSON: {0}")]
+    NotJson(#[source] serde_json::Error),
+    #[error("its OpenID configuration names no issuer")]
+    NoIssuer,
+    #[error("it calls itself `{}`, and so do its tokens; write that into `issuer`. \
+         If the configuration is not below that name, write {remedy}", .named.escape_debug())]
+    OtherIssuer { named: String, remedy: &'static str },
+    #[error("its OpenID configuration has no `{name}`")]
+    NoEndpoint { name: &'static str },
+    #[error("its OpenID configuration has a `{name}` without https")]
+    PlainEndpoint { name: &'static str },
+    #[error("its OpenID configuration names no key set (`jwks_uri`)")]
+    NoKeySet,
+    #[error("its OpenID configuration names a key set without https")]
+    PlainKeySet,
+    #[error("its OpenID configuration has no `introspection_endpoint`, or one without https; write it into `url`")]
+    NoIntrospection,
+}
+
 impl LoginEndpoints {
     /// Reads the login endpoints from an OpenID configuration. `address` is the URL of that document.
-    pub(super) fn read(issuer: &TokenIssuer, address: &str, document: &[u8]) -> Result<Self, String> {
+    pub(super) fn read(issuer: &TokenIssuer, address: &str, document: &[u8]) -> Result<Self, IssuerDocumentError> {
         let document = configuration_of(issuer, document, "its address into `discovery`")?;
-        let optional = |name: &str| match document[name].as_str() {
-            Some(url) if !is_as_safe(url, address) => Err(format!("its OpenID configuration has a `{name}` without https")),
+        let optional = |name: &'static str| match document[name].as_str() {
+            Some(url) if !is_as_safe(url, address) => Err(IssuerDocumentError::PlainEndpoint { name }),
             url => Ok(url.map(String::from)),
         };
-        let required = |name: &str| optional(name)?.ok_or_else(|| format!("its OpenID configuration has no `{name}`"));
+        let required = |name: &'static str| optional(name)?.ok_or(IssuerDocumentError::NoEndpoint { name });
         Ok(Self {
             authorization: required("authorization_endpoint")?,
             token: required("token_endpoint")?,
@@ -42,17 +64,21 @@ impl LoginEndpoints {
 }
 
 /// Returns the address of the issuer's key set.
-pub(super) fn key_set_url(issuer: &TokenIssuer, address: &str, document: &[u8]) -> Result<String, String> {
+pub(super) fn key_set_url(issuer: &TokenIssuer, address: &str, document: &[u8]) -> Result<String, IssuerDocumentError> {
     let document = configuration_of(issuer, document, "the address of the keys into `jwks`")?;
-    let url = document["jwks_uri"].as_str().ok_or("its OpenID configuration names no key set (`jwks_uri`)")?;
-    if is_as_safe(url, address) { Ok(url.to_string()) } else { Err("its OpenID configuration names a key set without https".to_string()) }
+    let url = document["jwks_uri"].as_str().ok_or(IssuerDocumentError::NoKeySet)?;
+    if is_as_safe(url, address) { Ok(url.to_string()) } else { Err(IssuerDocumentError::PlainKeySet) }
 }
 
 /// Returns the issuer's introspection endpoint, and where it takes a client's secret.
-pub(super) fn introspection_endpoint(issuer: &TokenIssuer, address: &str, document: &[u8]) -> Result<(Arc<str>, SecretPlace), String> {
+pub(super) fn introspection_endpoint(
+    issuer: &TokenIssuer,
+    address: &str,
+    document: &[u8],
+) -> Result<(Arc<str>, SecretPlace), IssuerDocumentError> {
     let document = configuration_of(issuer, document, "the introspection endpoint into `url`")?;
     let url = document["introspection_endpoint"].as_str().filter(|url| is_as_safe(url, address));
-    let url = url.ok_or("its OpenID configuration has no `introspection_endpoint`, or one without https; write it into `url`")?;
+    let url = url.ok_or(IssuerDocumentError::NoIntrospection)?;
     let methods = document.get("introspection_endpoint_auth_methods_supported");
     Ok((url.into(), secret_place(methods.unwrap_or(&document["token_endpoint_auth_methods_supported"]))))
 }
@@ -68,8 +94,8 @@ fn is_as_safe(url: &str, of_document: &str) -> bool {
 }
 
 /// `remedy` says which setting helps if the configuration is not below the name of its issuer.
-fn configuration_of(issuer: &TokenIssuer, document: &[u8], remedy: &str) -> Result<Value, String> {
-    let document: Value = serde_json::from_slice(document).map_err(|error| format!("its OpenID configuration is not JSON: {error}"))?;
+fn configuration_of(issuer: &TokenIssuer, document: &[u8], remedy: &'static str) -> Result<Value, IssuerDocumentError> {
+    let document: Value = serde_json::from_slice(document).map_err(IssuerDocumentError::NotJson)?;
     let is_expected = |named: &str| match issuer {
         TokenIssuer::Any => true,
         TokenIssuer::Exact(issuer) => **issuer == *named,
@@ -79,12 +105,9 @@ fn configuration_of(issuer: &TokenIssuer, document: &[u8], remedy: &str) -> Resu
         Some(named) if is_expected(named) => Ok(document),
         Some(named) => {
             let named: String = named.chars().take(200).collect();
-            Err(format!(
-                "it calls itself `{}`, and so do its tokens; write that into `issuer`. If the configuration is not below that name, write {remedy}",
-                named.escape_debug()
-            ))
+            Err(IssuerDocumentError::OtherIssuer { named, remedy })
         }
-        None => Err("its OpenID configuration names no issuer".to_string()),
+        None => Err(IssuerDocumentError::NoIssuer),
     }
 }
 
@@ -116,7 +139,7 @@ mod tests {
         let document = |issuer: &str, keys: &str| format!(r#"{{"issuer":"{issuer}","jwks_uri":"{keys}"}}"#);
         let check = |document: String, expected: &str| {
             let found = key_set_url(&TokenIssuer::Exact("https://a.example/".into()), "https://a.example/", document.as_bytes())
-                .unwrap_or_else(|error| error);
+                .unwrap_or_else(|error| error.to_string());
             assert!(found.starts_with(expected), "{found}");
         };
         assert_eq!(configuration_url("https://a.example/"), "https://a.example/.well-known/openid-configuration");

@@ -6,14 +6,14 @@
 
 use super::{
     issuer::{Issuer, RemoteKeys},
-    issuer_document,
+    issuer_document::{self, IssuerDocumentError},
     saved_keys::SavedKeys,
 };
 use crate::{
     live::current_snapshot::CurrentSnapshot,
     outbound::{
         Outbound,
-        http_client::{BodyLimit, FetchOptions, HttpResponse, fetch},
+        http_client::{BodyLimit, FetchOptions, HttpClientError, HttpResponse, fetch, redirect_note},
     },
     telemetry::log,
     world::address_guard::ConnectingPart,
@@ -54,10 +54,23 @@ pub struct FetchedKeys {
     pub(crate) by: Option<Arc<str>>,
 }
 
+/// Why this node has no fresh signing keys of an issuer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum IssuerKeysError {
+    #[error("it has no address")]
+    NoAddress,
+    #[error(transparent)]
+    Issuer(#[from] IssuerError),
+    #[error("its key set cannot be used: {why}")]
+    Unusable { why: String },
+    #[error("its keys have not arrived yet")]
+    NotArrived,
+}
+
 /// Access to the cluster member that fetches a JWT issuer's signing keys on behalf of all nodes.
 pub trait FetchingMember: Send + Sync {
-    /// Asks the fetching member for an issuer's keys. Returns `None` if that member is this node, or does not reply.
-    fn issuer_keys<'a>(&'a self, source: &'a str, ids: &'a [String]) -> BoxFuture<'a, Option<Result<FetchedKeys, String>>>;
+    /// Asks the fetching member for an issuer's keys. Returns `None` if that member is this node, has no keys, or does not reply.
+    fn issuer_keys<'a>(&'a self, source: &'a str, ids: &'a [String]) -> BoxFuture<'a, Option<FetchedKeys>>;
 }
 
 /// The background task that refreshes the signing keys of all JWT issuers.
@@ -138,10 +151,10 @@ async fn save(world: &dyn World, issuer: &Issuer, remote: &RemoteKeys) {
     }
 }
 
-fn take_over(issuer: &Issuer, remote: &RemoteKeys, wanted_ids: Vec<String>, fetched: Result<FetchedKeys, String>, now: Instant) {
+fn take_over(issuer: &Issuer, remote: &RemoteKeys, wanted_ids: Vec<String>, fetched: Result<FetchedKeys, IssuerKeysError>, now: Instant) {
     let parsed = fetched.and_then(|fetched| match KeySet::parse(&fetched.source) {
         Ok(set) => Ok((fetched, set)),
-        Err(why) => Err(format!("its key set cannot be used: {why}")),
+        Err(why) => Err(IssuerKeysError::Unusable { why }),
     });
     match parsed {
         Ok((fetched, set)) => {
@@ -166,23 +179,28 @@ fn take_over(issuer: &Issuer, remote: &RemoteKeys, wanted_ids: Vec<String>, fetc
             if state.refresh.is_stale(now) {
                 issuer.verifier().clear_keys();
             }
-            if state.last_error.as_ref() != Some(&why) {
+            if state.last_error.as_ref().is_none_or(|logged| logged.to_string() != why.to_string()) {
                 log::write_line(format_args!("auth: the keys of {} cannot be fetched: {why}", issuer.name()));
             }
-            state.last_error = Some(why);
+            state.last_error = Some(Arc::new(why));
         }
     }
 }
 
 /// Gets a JWT issuer's signing keys from the cluster member that fetches them for all, or else from the issuer: this node may reach it when
 /// the other cannot.
-async fn fetch_keys(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys, wanted_ids: &[String]) -> Result<FetchedKeys, String> {
+async fn fetch_keys(
+    task: &IssuerKeysTask,
+    issuer: &Issuer,
+    remote: &RemoteKeys,
+    wanted_ids: &[String],
+) -> Result<FetchedKeys, IssuerKeysError> {
     let policy = issuer.verifier().policy();
-    let source = policy.keys.address().ok_or("it has no address")?;
+    let source = policy.keys.address().ok_or(IssuerKeysError::NoAddress)?;
     let is_asked_for_others = std::mem::take(&mut remote.lock().fetches_for_others);
     if !is_asked_for_others
         && let Some(member) = &task.member
-        && let Some(Ok(fetched)) = member.issuer_keys(source, wanted_ids).await
+        && let Some(fetched) = member.issuer_keys(source, wanted_ids).await
     {
         return Ok(fetched);
     }
@@ -197,13 +215,26 @@ async fn fetch_keys(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys,
         (Some(_), Some(url)) => url,
         (Some(address), None) => {
             let (document, _) = get(&task.outbound, issuer.access(), &address).await?;
-            let url = issuer_document::key_set_url(&policy.issuer, &address, &document)?;
+            let url = issuer_document::key_set_url(&policy.issuer, &address, &document).map_err(IssuerError::Document)?;
             remote.lock().key_set_url = Some(url.clone());
             url
         }
     };
     let (source, lifetime) = get(&task.outbound, issuer.access(), &url).await?;
     Ok(FetchedKeys { source, lifetime, by: None })
+}
+
+/// Why a request to a token issuer has brought no usable answer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum IssuerError {
+    #[error("`{url}` is not an address: {source}")]
+    Address { url: String, source: http::Error },
+    #[error("{url}: {source}")]
+    Fetch { url: String, source: HttpClientError },
+    #[error("{url} answers {}{}", .status.as_u16(), redirect_note(.status))]
+    Status { url: String, status: StatusCode },
+    #[error(transparent)]
+    Document(#[from] IssuerDocumentError),
 }
 
 /// The provider for which an issuer is asked, and the CAs of that issuer.
@@ -214,7 +245,7 @@ pub(super) async fn send(
     (provider, tls): IssuerAccess<'_>,
     mut request: Request<Full<Bytes>>,
     within: Duration,
-) -> Result<HttpResponse, String> {
+) -> Result<HttpResponse, IssuerError> {
     request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("shoal"));
     let options = FetchOptions {
         protocol: EndpointProtocol::Auto,
@@ -225,16 +256,15 @@ pub(super) async fn send(
         body: BodyLimit::Whole(DOCUMENT_MAX),
     };
     let url = request.uri().clone();
-    fetch(&*outbound.world, request, options).await.map_err(|error| format!("{url}: {error}"))
+    fetch(&*outbound.world, request, options).await.map_err(|source| IssuerError::Fetch { url: url.to_string(), source })
 }
 
 /// Fetches a JSON document from a token issuer, such as its JWKS. Returns the body and how long it may be cached.
-pub(super) async fn get(outbound: &Outbound, issuer: IssuerAccess<'_>, url: &str) -> Result<(Vec<u8>, Option<Duration>), String> {
+pub(super) async fn get(outbound: &Outbound, issuer: IssuerAccess<'_>, url: &str) -> Result<(Vec<u8>, Option<Duration>), IssuerError> {
     let request = Request::get(url).header(header::ACCEPT, "application/json").body(Full::default());
-    let response = send(outbound, issuer, request.map_err(|error| format!("`{url}` is not an address: {error}"))?, TIMEOUT).await?;
+    let response = send(outbound, issuer, request.map_err(|source| IssuerError::Address { url: url.into(), source })?, TIMEOUT).await?;
     if response.status != StatusCode::OK {
-        let note = if response.status.is_redirection() { "; redirects are not followed" } else { "" };
-        return Err(format!("{url} answers {}{note}", response.status.as_u16()));
+        return Err(IssuerError::Status { url: url.into(), status: response.status });
     }
     Ok((response.body, issuer_document::lifetime(&response.headers)))
 }
@@ -246,7 +276,7 @@ pub(crate) async fn serve_to_peer(
     world: &dyn World,
     source: &str,
     wanted_ids: &[String],
-) -> Option<Result<FetchedKeys, String>> {
+) -> Option<Result<FetchedKeys, Arc<IssuerKeysError>>> {
     let is_meant = |issuer: &Arc<Issuer>| issuer.verifier().policy().keys.address().is_some_and(|url| **url == *source);
     let issuer = remote_issuers(current).find(is_meant)?;
     let remote = issuer.remote()?;
@@ -270,6 +300,6 @@ pub(crate) async fn serve_to_peer(
             Some(Ok(FetchedKeys { source, lifetime: Some(lifetime), by: None }))
         }
         (_, Some(error)) => Some(Err(error.clone())),
-        (None, None) => Some(Err("its keys have not arrived yet".to_string())),
+        (None, None) => Some(Err(Arc::new(IssuerKeysError::NotArrived))),
     }
 }

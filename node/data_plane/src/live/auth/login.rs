@@ -11,7 +11,7 @@ pub(crate) use refreshes::{RefreshOrder, RefreshingMember};
 use super::{
     Issuer,
     issuer_document::{LoginEndpoints, configuration_url},
-    issuer_keys,
+    issuer_keys::{self, IssuerError},
 };
 use crate::{
     live::snapshot::SharedState,
@@ -35,7 +35,7 @@ use std::{
 };
 use token_answer::{GrantKind, TokenAnswer, TokenFault};
 use token_health::TokenHealth;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, TryAcquireError};
 
 /// The timeout of each request to the issuer.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,7 +56,7 @@ const EXCHANGES_MAX: usize = 256;
 const EVENTS: [&str; 7] = ["begun", "completed", "failed", "refreshed", "refresh_refused", "refresh_failed", "ended"];
 
 /// The login endpoints from the issuer's OpenID discovery document, or why that document could not be read.
-type Discovery = Result<Arc<LoginEndpoints>, String>;
+type Discovery = Result<Arc<LoginEndpoints>, Arc<IssuerError>>;
 
 pub struct LiveLogin {
     pub(crate) policy: Arc<LoginPolicy>,
@@ -70,7 +70,29 @@ pub struct LiveLogin {
     health: std::sync::Mutex<TokenHealth>,
 }
 
-/// Why the issuer has granted no tokens. The strings are for operators.
+/// Why a login or a token refresh cannot go on, through no fault of the user.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LoginError {
+    #[error("the issuer cannot be used: {0}")]
+    Discovery(#[source] Arc<IssuerError>),
+    #[error("{} other logins are waiting for the issuer", EXCHANGES_MAX)]
+    Busy(#[source] TryAcquireError),
+    #[error("the token endpoint is not an address: {0}")]
+    TokenEndpoint(#[source] http::Error),
+    #[error("the issuer has sent no access token for `forward`; add the scope of an API to `scopes`")]
+    NoAccessToken,
+    #[error("the access token cannot be sent in a header")]
+    InvalidAccessToken,
+    #[error("the issuer has sent no ID token")]
+    NoIdToken,
+    #[error("the member {owner}, which refreshes this session, does not answer")]
+    MemberSilent { owner: Arc<str> },
+    /// The parser's error is left out, because it may quote a token.
+    #[error("a member's answer cannot be read")]
+    MemberAnswer,
+}
+
+/// Why the issuer has granted no tokens. The reasons are for operators, and are text because members send them to each other.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum GrantError {
     /// The OAuth authorization code or refresh token is no longer valid.
@@ -88,9 +110,15 @@ impl GrantError {
     }
 }
 
-impl From<String> for GrantError {
-    fn from(why: String) -> Self {
-        Self::Failed(why)
+impl From<LoginError> for GrantError {
+    fn from(error: LoginError) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+impl From<IssuerError> for GrantError {
+    fn from(error: IssuerError) -> Self {
+        Self::Failed(error.to_string())
     }
 }
 
@@ -143,20 +171,21 @@ impl LiveLogin {
     }
 
     /// Returns the issuer's login endpoints. The last fetched ones stay in use while the issuer is down.
-    pub(crate) async fn endpoints(&self, outbound: &Outbound) -> Result<Arc<LoginEndpoints>, String> {
+    pub(crate) async fn endpoints(&self, outbound: &Outbound) -> Result<Arc<LoginEndpoints>, LoginError> {
         let mut known = self.endpoints.lock().await;
         if let Some((_, result)) = known.as_ref().filter(|(until, _)| outbound.world.now() < *until) {
-            return result.clone();
+            return result.clone().map_err(LoginError::Discovery);
         }
         let address = self.policy.discovery.as_deref().map_or_else(|| configuration_url(&self.policy.issuer), String::from);
         let fetched = issuer_keys::get(outbound, self.issuer.access(), &address).await;
-        let fetched = fetched.and_then(|(document, _)| LoginEndpoints::read(&self.policy.tokens.issuer, &address, &document));
+        let fetched = fetched
+            .and_then(|(document, _)| LoginEndpoints::read(&self.policy.tokens.issuer, &address, &document).map_err(IssuerError::Document));
         let (kept, result) = match (fetched, known.take()) {
             (Ok(endpoints), _) => (ENDPOINTS_KEPT, Ok(Arc::new(endpoints))),
             (Err(_), Some((_, Ok(earlier)))) => (ENDPOINTS_KEPT / 60, Ok(earlier)),
-            (Err(why), _) => (FAILURE_KEPT, Err(format!("the issuer cannot be used: {why}"))),
+            (Err(why), _) => (FAILURE_KEPT, Err(Arc::new(why))),
         };
-        known.insert((outbound.world.now() + kept, result)).1.clone()
+        known.insert((outbound.world.now() + kept, result)).1.clone().map_err(LoginError::Discovery)
     }
 
     /// Verifies an ID token or a logout token. It waits for the issuer's keys if it has to.
@@ -176,7 +205,7 @@ impl LiveLogin {
         callback: &str,
         outbound: &Outbound,
     ) -> Result<Grant, GrantError> {
-        let _place = self.exchanges.try_acquire().map_err(|_| format!("{EXCHANGES_MAX} other logins are waiting for the issuer"))?;
+        let _place = self.exchanges.try_acquire().map_err(LoginError::Busy)?;
         let fields =
             [("grant_type", "authorization_code"), ("code", code), ("redirect_uri", callback), ("code_verifier", &pending.verifier)];
         let (mut grant, answer) = self.ask_for_tokens(GrantKind::Code, &fields, outbound).await?;
@@ -225,7 +254,7 @@ impl LiveLogin {
         if endpoints.token.to_ascii_lowercase().contains("b2c_1") {
             form.push(("scope", &scope));
         }
-        let request = proof.post(&endpoints.token, &form).map_err(|error| format!("the token endpoint is not an address: {error}"))?;
+        let request = proof.post(&endpoints.token, &form).map_err(LoginError::TokenEndpoint)?;
 
         let timeout = if kind == GrantKind::Code { TIMEOUT } else { REFRESH_TIMEOUT };
         let response = issuer_keys::send(outbound, self.issuer.access(), request, timeout).await?;
@@ -241,7 +270,7 @@ impl LiveLogin {
         })?;
         self.health().got_tokens();
         if self.policy.tokens.forward && grant.access_token.is_empty() {
-            return Err("the issuer has sent no access token for `forward`; add the scope of an API to `scopes`".to_string().into());
+            return Err(LoginError::NoAccessToken.into());
         }
         Ok((grant, answer))
     }

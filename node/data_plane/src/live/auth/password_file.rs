@@ -6,10 +6,13 @@
 //! [`LoginThrottle`] is consulted before a password is checked, and again right before the password is hashed. The throttle counts every
 //! wrong password, even if the result comes from the cache.
 
+mod error;
 mod md5_crypt;
 mod password_hash;
 #[cfg(test)]
 mod tests;
+
+pub use error::{PasswordFileError, PasswordLineError};
 
 use actors::credentials::{
     identity::{Client, Credential, Identity},
@@ -99,7 +102,7 @@ pub enum PasswordRefusal {
 impl PasswordFile {
     /// Parses an `htpasswd` file. `seed` is random, and keys the hashes of remembered passwords. An error names the line and quotes nothing
     /// of it.
-    pub(crate) fn parse(content: &[u8], seed: [u64; 2]) -> Result<Self, String> {
+    pub(crate) fn parse(content: &[u8], seed: [u64; 2]) -> Result<Self, PasswordFileError> {
         let mut users = BTreeMap::new();
         let mut warnings = Vec::new();
         let mut weak = Vec::new();
@@ -109,7 +112,7 @@ impl PasswordFile {
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
-            let (name, hash) = parse_line(line).map_err(|why| format!("line {number} {why}"))?;
+            let (name, hash) = parse_line(line).map_err(|source| PasswordFileError { line: number, source })?;
             match users.entry(name) {
                 Entry::Vacant(place) => {
                     if hash.is_weak() {
@@ -265,13 +268,12 @@ impl User {
     }
 }
 
-/// Parses a `NAME:HASH` line of an `htpasswd` file. As in Apache, the hash ends at the next colon. The error is phrased to follow a line
-/// number, as in "line 3 has no name before the colon".
-fn parse_line(line: &[u8]) -> Result<(String, PasswordHash), String> {
-    let line = str::from_utf8(line).map_err(|_| "is not UTF-8, in which callers send their names")?;
-    let (name, rest) = line.split_once(':').ok_or("has no colon between a name and a hash")?;
+/// Parses a `NAME:HASH` line of an `htpasswd` file. As in Apache, the hash ends at the next colon.
+fn parse_line(line: &[u8]) -> Result<(String, PasswordHash), PasswordLineError> {
+    let line = str::from_utf8(line).map_err(PasswordLineError::NotUtf8)?;
+    let (name, rest) = line.split_once(':').ok_or(PasswordLineError::NoColon)?;
     if name.is_empty() {
-        return Err("has no name before the colon".into());
+        return Err(PasswordLineError::NoName);
     }
     let hash = rest.split(':').next().unwrap_or_default();
     Ok((name.to_string(), PasswordHash::parse(hash.trim_ascii())?))

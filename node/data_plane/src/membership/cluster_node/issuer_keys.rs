@@ -42,7 +42,7 @@ pub(super) async fn page(snapshot: &CurrentSnapshot, world: &dyn World, query: &
             set: String::from_utf8(fetched.source).ok()?,
             lifetime_s: fetched.lifetime.map_or(0, |lifetime| lifetime.as_secs()),
         },
-        Err(error) => KeysReply::Error(error),
+        Err(error) => KeysReply::Error(error.to_string()),
     };
     serde_json::to_vec(&reply).ok().map(Bytes::from)
 }
@@ -61,7 +61,7 @@ impl ClusterNode {
         self.chosen_member(task).is_some_and(|member| member == self.gossip.view().me)
     }
 
-    async fn ask_fetching_member(&self, source: &str, ids: &[String]) -> Option<Result<FetchedKeys, String>> {
+    async fn ask_fetching_member(&self, source: &str, ids: &[String]) -> Option<FetchedKeys> {
         let fetching = self.chosen_member(source).filter(|member| *member != self.gossip.view().me)?;
         let query = serde_json::to_string(&KeysQuery { source: source.to_string(), ids: ids.to_vec() }).ok()?;
         let ask = AskRequest { to: fetching.to_string(), path: PAGE_PATH.into(), query, hops_left: super::peer_handler::HOPS };
@@ -69,17 +69,17 @@ impl ClusterNode {
         let AskReply { status: 200, body, .. } = tokio::time::timeout(within, self.forward_ask(None, ask)).await.ok()?.ok()? else {
             return None;
         };
-        Some(match serde_json::from_slice(&body).ok()? {
+        match serde_json::from_slice(&body).ok()? {
             KeysReply::Keys { set, lifetime_s } => {
-                Ok(FetchedKeys { source: set.into_bytes(), lifetime: Some(Duration::from_secs(lifetime_s)), by: Some(fetching.clone()) })
+                Some(FetchedKeys { source: set.into_bytes(), lifetime: Some(Duration::from_secs(lifetime_s)), by: Some(fetching.clone()) })
             }
-            KeysReply::Error(error) => Err(error),
-        })
+            KeysReply::Error(_) => None,
+        }
     }
 }
 
 impl FetchingMember for ClusterNode {
-    fn issuer_keys<'a>(&'a self, source: &'a str, ids: &'a [String]) -> BoxFuture<'a, Option<Result<FetchedKeys, String>>> {
+    fn issuer_keys<'a>(&'a self, source: &'a str, ids: &'a [String]) -> BoxFuture<'a, Option<FetchedKeys>> {
         Box::pin(self.ask_fetching_member(source, ids))
     }
 }

@@ -2,7 +2,7 @@
 //! session.
 
 use super::{ClusterNode, MemberEnvironment};
-use crate::live::auth::{RefreshOrder, RefreshingMember};
+use crate::live::auth::{LoginError, RefreshOrder, RefreshingMember};
 use bytes::Bytes;
 use cluster::{
     BoxFuture,
@@ -28,7 +28,7 @@ pub(super) async fn page(environment: &MemberEnvironment, query: &str) -> Option
 }
 
 impl RefreshingMember for ClusterNode {
-    fn refresh<'a>(&'a self, order: &'a RefreshOrder) -> BoxFuture<'a, Option<Result<Bytes, String>>> {
+    fn refresh<'a>(&'a self, order: &'a RefreshOrder) -> BoxFuture<'a, Option<Result<Bytes, LoginError>>> {
         Box::pin(async move {
             let owner = self.chosen_member(&format!("session {}", order.session)).filter(|member| *member != self.gossip.view().me)?;
             let query = serde_json::to_string(order).ok()?;
@@ -36,7 +36,7 @@ impl RefreshingMember for ClusterNode {
             match tokio::time::timeout(REPLY_TIMEOUT, self.forward_ask(None, ask)).await {
                 Ok(Ok(AskReply { status: 200, body, .. })) => Some(Ok(body)),
                 Ok(Ok(AskReply { status: 404, .. })) => None,
-                _ => Some(Err(format!("the member {owner}, which refreshes this session, does not answer"))),
+                _ => Some(Err(LoginError::MemberSilent { owner })),
             }
         })
     }

@@ -71,6 +71,8 @@ pub enum ConnectError {
     WaitingFull,
 }
 
+impl std::error::Error for ConnectError {}
+
 impl fmt::Display for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -100,6 +100,15 @@ pub(crate) enum ExchangeError {
     InvalidHead(ResponseHeadError),
 }
 
+impl Error for ExchangeError {}
+
+/// Leaves out the request body, which may hold secrets.
+impl fmt::Debug for ExchangeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
 impl fmt::Display for ExchangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

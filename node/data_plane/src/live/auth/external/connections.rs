@@ -12,7 +12,7 @@ use config::PoolPolicy;
 use http::{Request, Response, Uri, header, uri::Scheme};
 use http_body::{Body as _, Frame};
 use std::{
-    fmt,
+    error::Error,
     future::poll_fn,
     pin::Pin,
     sync::Arc,
@@ -37,10 +37,15 @@ pub(super) const POOL: PoolPolicy = PoolPolicy {
 /// How long connecting may take. The exchange as a whole has a deadline, too.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
 
+/// Why a check has got no complete response.
+#[derive(Debug, thiserror::Error)]
 pub(super) enum CheckError {
+    #[error(transparent)]
     Connect(ConnectError),
+    #[error(transparent)]
     Head(ExchangeError),
-    Body(String),
+    #[error("its response broke off: {0}")]
+    Body(#[source] Box<dyn Error + Send + Sync>),
 }
 
 /// Sends a request, whose URI has only a path and a query. At most `BODY_MAX` plus one bytes of the response body are read.
@@ -100,7 +105,7 @@ async fn exchange(
     }
 }
 
-async fn read<E: fmt::Display>(
+async fn read<E: Error + Send + Sync + 'static>(
     head: Response<()>,
     mut poll_frame: impl FnMut(&mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, E>>>,
 ) -> Result<HttpResponse, CheckError> {
@@ -109,21 +114,11 @@ async fn read<E: fmt::Display>(
     while response.body.len() <= BODY_MAX
         && let Some(frame) = poll_fn(&mut poll_frame).await
     {
-        match frame.map_err(|error| CheckError::Body(error.to_string()))?.into_data() {
+        match frame.map_err(|error| CheckError::Body(Box::new(error)))?.into_data() {
             Ok(data) => response.body.extend_from_slice(&data),
             Err(frame) => response.trailers = frame.into_trailers().ok(),
         }
     }
     response.body.truncate(BODY_MAX + 1);
     Ok(response)
-}
-
-impl fmt::Display for CheckError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Connect(error) => error.fmt(f),
-            Self::Head(error) => error.fmt(f),
-            Self::Body(error) => write!(f, "its response broke off: {error}"),
-        }
-    }
 }

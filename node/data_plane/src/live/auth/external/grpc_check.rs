@@ -1,7 +1,9 @@
 //! External authorisation over gRPC, by `Check` of Envoy's `envoy.service.auth.v3.Authorization`. Unless noted otherwise, it behaves as in
 //! Envoy.
 
-use super::{ExternalAccept, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers, refusal};
+use super::{
+    ExternalAccept, ExternalAuthError, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers, refusal,
+};
 use crate::{live::auth::external::REFUSED_BY_SERVICE, outbound::http_client::HttpResponse};
 use bytes::Bytes;
 use config::ExternalAuthPolicy;
@@ -46,17 +48,17 @@ fn check_request(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -
 
 pub(super) fn judge(asked: &ExternalAuthRequest<'_>, answer: HttpResponse) -> Judgement {
     if answer.status != StatusCode::OK {
-        return Err(format!("it answers {}", answer.status.as_u16()));
+        return Err(ExternalAuthError::Status { status: answer.status });
     }
     match answer.grpc_status() {
         Some(0) => {}
-        Some(status) => return Err(format!("the call ends with gRPC status {status}")),
-        None => return Err("the call has no gRPC status".to_string()),
+        Some(status) => return Err(ExternalAuthError::GrpcStatus { status }),
+        None => return Err(ExternalAuthError::NoGrpcStatus),
     }
-    let response = proto::external_auth::decode(answer.body.into()).ok_or("its answer is not an envoy.service.auth.v3 response")?;
+    let response = proto::external_auth::decode(answer.body.into()).ok_or(ExternalAuthError::NotCheckResponse)?;
     let is_accepted = response.status.is_none_or(|status| status.code == 0);
     match response.http_response {
-        Some(Answer::ErrorResponse(_)) => Err("it reports an error of its own".to_string()),
+        Some(Answer::ErrorResponse(_)) => Err(ExternalAuthError::Reported),
         Some(Answer::OkResponse(ok)) if is_accepted => accept(ok).map(Ok),
         None if is_accepted => Ok(Ok(ExternalAccept::default())),
         // A status that accepts contradicts this answer, and may have been forgotten.
@@ -65,9 +67,9 @@ pub(super) fn judge(asked: &ExternalAuthRequest<'_>, answer: HttpResponse) -> Ju
     }
 }
 
-fn accept(ok: OkHttpResponse) -> Result<ExternalAccept, String> {
+fn accept(ok: OkHttpResponse) -> Result<ExternalAccept, ExternalAuthError> {
     if !ok.query_parameters_to_set.is_empty() || !ok.query_parameters_to_remove.is_empty() {
-        return Err("it changes query parameters, which is not supported".to_string());
+        return Err(ExternalAuthError::ChangesQuery);
     }
     let mut edits = Vec::with_capacity(ok.headers_to_remove.len() + ok.headers.len());
     for name in &ok.headers_to_remove {
@@ -92,12 +94,12 @@ fn accept(ok: OkHttpResponse) -> Result<ExternalAccept, String> {
     Ok(ExternalAccept { caller: ToldCaller::read(&told), request_edits: edits, response_edits })
 }
 
-fn refuse(asked: &ExternalAuthRequest<'_>, denied: DeniedHttpResponse) -> Result<RefusedResponse, String> {
+fn refuse(asked: &ExternalAuthRequest<'_>, denied: DeniedHttpResponse) -> Result<RefusedResponse, ExternalAuthError> {
     let status = match denied.status.map_or(0, |status| status.code) {
         0 => REFUSED_BY_SERVICE,
         code => {
             let status = u16::try_from(code).ok().and_then(|code| StatusCode::from_u16(code).ok());
-            status.filter(|status| !status.is_informational()).ok_or(format!("it refuses with the status {code}"))?
+            status.filter(|status| !status.is_informational()).ok_or(ExternalAuthError::RefusalStatus { code })?
         }
     };
     let mut headers = HeaderMap::new();
@@ -105,13 +107,13 @@ fn refuse(asked: &ExternalAuthRequest<'_>, denied: DeniedHttpResponse) -> Result
     Ok(refusal(status, headers, denied.body.into(), asked.method))
 }
 
-fn edit(option: HeaderValueOption) -> Result<HeaderEdit, String> {
+fn edit(option: HeaderValueOption) -> Result<HeaderEdit, ExternalAuthError> {
     let action = option.append_action();
     let header = option.header.unwrap_or_default();
-    let wrong = || format!("it sets the header `{}`, whose name or value is not valid", header.key.escape_default());
-    let name = HeaderName::from_bytes(header.key.as_bytes()).map_err(|_| wrong())?;
+    let wrong = |error: http::Error| ExternalAuthError::Header { name: header.key.clone(), source: Some(error) };
+    let name = HeaderName::from_bytes(header.key.as_bytes()).map_err(|error| wrong(error.into()))?;
     let value = if header.raw_value.is_empty() { header.value.as_bytes() } else { &header.raw_value };
-    let value = HeaderValue::from_bytes(value).map_err(|_| wrong())?;
+    let value = HeaderValue::from_bytes(value).map_err(|error| wrong(error.into()))?;
     let how = match option.append {
         Some(append) if append.value => HeaderEdit::Add,
         Some(_) => HeaderEdit::Set,

@@ -4,7 +4,10 @@
 //!
 //! A service written for Envoy reads the method, host and path from the check request itself, and only status 200 allows the request.
 
-use super::{BODY_MAX, ExternalAccept, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers, refusal};
+use super::{
+    BODY_MAX, ExternalAccept, ExternalAuthError, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers,
+    refusal,
+};
 use crate::{live::auth::external::LOGIN_REDIRECT, outbound::http_client::HttpResponse, protocol::request_target};
 use bytes::Bytes;
 use config::{ExternalAuthPolicy, ExternalAuthProtocol, RequestDetail};
@@ -89,10 +92,14 @@ pub(super) fn request(policy: &ExternalAuthPolicy, path: &str, asked: &ExternalA
 }
 
 /// Builds the authorization request as Envoy does: with the caller's method and host, and the caller's path after `prefix`.
-pub(super) fn envoy_request(policy: &ExternalAuthPolicy, prefix: &str, asked: &ExternalAuthRequest<'_>) -> Result<Request<Bytes>, String> {
+pub(super) fn envoy_request(
+    policy: &ExternalAuthPolicy,
+    prefix: &str,
+    asked: &ExternalAuthRequest<'_>,
+) -> Result<Request<Bytes>, ExternalAuthError> {
     let mut request = request(policy, prefix, asked);
     let target = [prefix.trim_end_matches('/'), asked.path_and_query].concat();
-    *request.uri_mut() = target.parse().map_err(|_| "the caller's path is too long to append to its URL")?;
+    *request.uri_mut() = target.parse().map_err(ExternalAuthError::LongPath)?;
     // A WebSocket over HTTP/2, which would open a tunnel here.
     *request.method_mut() = if asked.method == Method::CONNECT { Method::GET } else { asked.method.clone() };
     let headers = request.headers_mut();
@@ -136,16 +143,16 @@ pub(super) fn judge(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>
     let status = answer.status;
     // Envoy would pass it on, and the caller would take it for the endpoint's success.
     if status.is_success() && status != StatusCode::OK && policy.protocol == ExternalAuthProtocol::EnvoyHttp {
-        return Err(format!("it answers {}, and with `envoy_http` only 200 accepts", status.as_u16()));
+        return Err(ExternalAuthError::OtherSuccess { status });
     }
     if status.is_success() {
         return Ok(Ok(accept(policy, &answer.headers)));
     }
     if status.is_server_error() || status == StatusCode::NOT_MODIFIED {
-        return Err(format!("it answers {}", status.as_u16()));
+        return Err(ExternalAuthError::Status { status });
     }
     if answer.body.len() > BODY_MAX {
-        return Err(format!("it answers {} with more than {} KiB", status.as_u16(), BODY_MAX / 1024));
+        return Err(ExternalAuthError::LargeRefusal { status });
     }
     Ok(Err(refuse(policy, asked, answer)))
 }

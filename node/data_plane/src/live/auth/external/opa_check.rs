@@ -3,7 +3,10 @@
 //! OPA answers 200 whether the rule allows or denies, so only the `result` field decides. An undefined rule denies the request. The input
 //! and the result have the same format as in OPA's Envoy plugin, so that the same policies work.
 
-use super::{BODY_MAX, ExternalAccept, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers, refusal};
+use super::{
+    BODY_MAX, ExternalAccept, ExternalAuthError, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers,
+    refusal,
+};
 use crate::{live::auth::external::REFUSED_BY_SERVICE, outbound::http_client::HttpResponse, protocol::request_target::unescape};
 use bytes::Bytes;
 use config::ExternalAuthPolicy;
@@ -63,15 +66,18 @@ fn input(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> Value 
 /// Reads OPA's decision from its answer. `undefined` is called if there is no result, which is also what a mistyped address gives.
 pub(super) fn judge(asked: &ExternalAuthRequest<'_>, answer: &HttpResponse, undefined: impl FnOnce()) -> Judgement {
     if answer.body.len() > BODY_MAX {
-        return Err(format!("it answers with more than {} KiB; name a rule in `url`, not a whole package", BODY_MAX / 1024));
+        return Err(ExternalAuthError::LargeResult);
     }
     let document = serde_json::from_slice::<Value>(&answer.body).ok().filter(Value::is_object);
     if answer.status != StatusCode::OK {
         let said = document.as_ref().and_then(|document| document["message"].as_str());
-        let said = said.map(|message| format!(": {}", message.escape_debug().take(200).collect::<String>())).unwrap_or_default();
-        return Err(format!("it answers {}{said}", answer.status.as_u16()));
+        let status = answer.status;
+        return Err(match said {
+            Some(said) => ExternalAuthError::OpaStatus { status, message: said.escape_debug().take(200).collect() },
+            None => ExternalAuthError::Status { status },
+        });
     }
-    let result = &document.ok_or("its answer is not a JSON object")?["result"];
+    let result = &document.ok_or(ExternalAuthError::NotJsonObject)?["result"];
     // Envoy's policies say `allowed`, those for Kong and APISIX `allow`.
     let verdicts: Vec<&Value> = match result {
         Value::Object(members) => ["allowed", "allow"].into_iter().filter_map(|name| members.get(name)).collect(),
@@ -82,7 +88,7 @@ pub(super) fn judge(asked: &ExternalAuthRequest<'_>, answer: &HttpResponse, unde
         verdict => vec![verdict],
     };
     if !verdicts.iter().all(|verdict| verdict.is_boolean()) {
-        return Err("its result is neither true nor false, nor an object with a boolean `allowed`".to_string());
+        return Err(ExternalAuthError::NoVerdict);
     }
     if !verdicts.is_empty() && verdicts.iter().all(|verdict| **verdict == true) {
         accept(result).map(Ok)
@@ -91,9 +97,9 @@ pub(super) fn judge(asked: &ExternalAuthRequest<'_>, answer: &HttpResponse, unde
     }
 }
 
-fn accept(result: &Value) -> Result<ExternalAccept, String> {
+fn accept(result: &Value) -> Result<ExternalAccept, ExternalAuthError> {
     if ["query_parameters_to_set", "query_parameters_to_remove"].iter().any(|name| !result[name].is_null()) {
-        return Err("it changes query parameters, which is not supported".to_string());
+        return Err(ExternalAuthError::ChangesQuery);
     }
     let set = headers(&result["headers"])?;
     let removed = result["request_headers_to_remove"].as_array().into_iter().flatten();
@@ -105,7 +111,7 @@ fn accept(result: &Value) -> Result<ExternalAccept, String> {
     })
 }
 
-fn refuse(asked: &ExternalAuthRequest<'_>, result: &Value) -> Result<RefusedResponse, String> {
+fn refuse(asked: &ExternalAuthRequest<'_>, result: &Value) -> Result<RefusedResponse, ExternalAuthError> {
     let first = |names: [&str; 3]| names.into_iter().map(|name| &result[name]).find(|value| !value.is_null());
     let status = first(["http_status", "status_code", "status"]).and_then(|status| u16::try_from(status.as_u64()?).ok());
     // A policy may give the status of success whatever it decides.
@@ -128,21 +134,21 @@ fn additions(headers: &HeaderMap) -> impl Iterator<Item = HeaderEdit> {
 }
 
 /// Reads headers from a JSON object, or a list of objects, whose members are strings or lists of strings.
-fn headers(written: &Value) -> Result<HeaderMap, String> {
+fn headers(written: &Value) -> Result<HeaderMap, ExternalAuthError> {
     fn entries(value: &Value) -> &[Value] {
         value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
     }
     let mut headers = HeaderMap::new();
     for (name, values) in entries(written).iter().filter_map(Value::as_object).flatten() {
-        let wrong = || format!("it sets the header `{}`, whose name or value is not valid", name.escape_default());
+        let wrong = |source: Option<http::Error>| ExternalAuthError::Header { name: name.clone(), source };
         for value in entries(values) {
             let text = match value {
                 Value::String(text) => text.clone(),
                 Value::Number(_) | Value::Bool(_) => value.to_string(),
-                _ => return Err(wrong()),
+                _ => return Err(wrong(None)),
             };
-            headers
-                .append(HeaderName::try_from(name).map_err(|_| wrong())?, HeaderValue::from_bytes(text.as_bytes()).map_err(|_| wrong())?);
+            let name = HeaderName::try_from(name).map_err(|error| wrong(Some(error.into())))?;
+            headers.append(name, HeaderValue::from_bytes(text.as_bytes()).map_err(|error| wrong(Some(error.into())))?);
         }
     }
     Ok(headers)

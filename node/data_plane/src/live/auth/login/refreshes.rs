@@ -3,7 +3,7 @@
 //! One cluster member calls the issuer on behalf of all nodes, and keeps the result for requests that still carry the old cookie. A refresh
 //! runs in its own task: if it were cancelled with its request, the new token would be lost.
 
-use super::{GrantError, LiveLogin};
+use super::{GrantError, LiveLogin, LoginError};
 use crate::outbound::Outbound;
 use actors::credentials::session::Grant;
 use aws_lc_rs::digest;
@@ -45,7 +45,7 @@ pub(crate) struct RefreshOrder {
 /// Access to the cluster member that refreshes a login session's tokens on behalf of all nodes.
 pub(crate) trait RefreshingMember: Send + Sync {
     /// Has the chosen member refresh a session, and returns its result as JSON. `None` if that member is this node or lacks the provider.
-    fn refresh<'a>(&'a self, order: &'a RefreshOrder) -> BoxFuture<'a, Option<Result<Bytes, String>>>;
+    fn refresh<'a>(&'a self, order: &'a RefreshOrder) -> BoxFuture<'a, Option<Result<Bytes, LoginError>>>;
 }
 
 /// A running or finished refresh of a login session's tokens, with its start time and a channel for its result.
@@ -157,10 +157,8 @@ impl LiveLogin {
             let result = match of_member {
                 None => login.refresh_at_issuer(&order, &outbound).await,
                 // The member may have spent the token, so this node must not.
-                Some(Err(why)) => Err(GrantError::Failed(why)),
-                Some(Ok(json)) => {
-                    serde_json::from_slice(&json).unwrap_or_else(|_| Err("a member's answer cannot be read".to_string().into()))
-                }
+                Some(Err(why)) => Err(why.into()),
+                Some(Ok(json)) => serde_json::from_slice(&json).unwrap_or_else(|_| Err(LoginError::MemberAnswer.into())),
             };
             let json = Bytes::from(serde_json::to_vec(&result).expect("texts and numbers are JSON"));
             let ended = outbound.world.now();

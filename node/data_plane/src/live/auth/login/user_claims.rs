@@ -1,8 +1,8 @@
 //! Gets a user's claims from the ID token and from the issuer's endpoint for user info.
 
-use super::{GrantError, LiveLogin, TIMEOUT, token_answer::TokenAnswer};
+use super::{GrantError, LiveLogin, LoginError, TIMEOUT, token_answer::TokenAnswer};
 use crate::{
-    live::auth::issuer_keys,
+    live::auth::issuer_keys::{self, IssuerError},
     outbound::{Outbound, upstream_credentials::secret_value},
 };
 use actors::credentials::{
@@ -93,17 +93,17 @@ impl LiveLogin {
 
     /// Verifies the answer's ID token and returns its claims, which always include `sub`.
     async fn id_token_claims(&self, answer: &TokenAnswer, outbound: &Outbound) -> Result<ClaimMap, GrantError> {
-        let token = answer.text("id_token").ok_or_else(|| "the issuer has sent no ID token".to_string())?;
+        let token = answer.text("id_token").ok_or(LoginError::NoIdToken)?;
         let claims = match self.verify(token.as_bytes(), outbound).await {
             Ok(identity) => identity.claims.members().clone(),
             Err(why @ TokenRefusal::Tenant(_)) => return Err(GrantError::Denied(not_accepted(why))),
-            Err(why) => return Err(not_accepted(why).into()),
+            Err(why) => return Err(GrantError::Failed(not_accepted(why))),
         };
         if !claims.contains_key("exp") || claims.get("sub").and_then(Value::as_str).is_none_or(str::is_empty) {
-            return Err(not_accepted("it lacks `sub` or `exp`").into());
+            return Err(GrantError::Failed(not_accepted("it lacks `sub` or `exp`")));
         }
         if claims.get("azp").is_some_and(|party| *party != *self.policy.client.client_id) {
-            return Err(not_accepted("it was issued to another application").into());
+            return Err(GrantError::Failed(not_accepted("it was issued to another application")));
         }
         Ok(claims)
     }
@@ -118,9 +118,9 @@ impl LiveLogin {
     }
 
     async fn ask_user_info(&self, url: &str, token: &str, subject: &str, outbound: &Outbound) -> Result<ClaimMap, GrantError> {
-        let bearer = secret_value(&format!("Bearer {token}")).ok_or_else(|| "the access token cannot be sent in a header".to_string())?;
+        let bearer = secret_value(&format!("Bearer {token}")).ok_or(LoginError::InvalidAccessToken)?;
         let request = Request::get(url).header(header::AUTHORIZATION, bearer).header(header::ACCEPT, "application/json");
-        let request = request.body(Full::default()).map_err(|error| format!("`{url}` is not an address: {error}"))?;
+        let request = request.body(Full::default()).map_err(|source| IssuerError::Address { url: url.into(), source })?;
         let response = issuer_keys::send(outbound, self.issuer.access(), request, TIMEOUT).await?;
         let why = format!("{url} answers {} without the claims of this user as JSON", response.status.as_u16());
         match (response.status.as_u16(), serde_json::from_slice::<ClaimMap>(&response.body)) {

@@ -1,6 +1,6 @@
 //! Parses and verifies the password hashes that `htpasswd` and `openssl passwd` generate.
 
-use super::md5_crypt::Md5Crypt;
+use super::{PasswordLineError, md5_crypt::Md5Crypt};
 use aws_lc_rs::digest;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bcrypt::HashParts;
@@ -25,20 +25,20 @@ pub(super) enum PasswordHash {
 }
 
 impl PasswordHash {
-    /// Parses a password hash from an `htpasswd` file. The error is phrased to follow a line number, as in "line 3 has …", and never quotes
-    /// the hash.
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let incomplete = |kind: &str| format!("has a hash of the kind `{kind}` that is damaged or cut off");
+    /// Parses a password hash from an `htpasswd` file.
+    pub(super) fn parse(text: &str) -> Result<Self, PasswordLineError> {
+        let incomplete = |kind: &str| PasswordLineError::Damaged { kind: kind.into() };
         if let Some(rest) = text.strip_prefix("{SHA}") {
             let digest = STANDARD.decode(rest).ok().and_then(|digest| digest.try_into().ok());
             return digest.map(Self::Sha1).ok_or_else(|| incomplete("{SHA}"));
         }
         let Some((kind, rest)) = text.strip_prefix('$').and_then(|text| text.split_once('$')) else {
-            return Err(format!("has a password {}; make a hash of it with `htpasswd -B FILE NAME`", unhashed(text)));
+            return Err(unhashed(text));
         };
         match kind {
             "2y" | "2a" | "2b" => {
-                let parts = text.parse::<HashParts>().map_err(|_| incomplete(&format!("${kind}$")))?;
+                let parts =
+                    text.parse::<HashParts>().map_err(|cause| PasswordLineError::DamagedBcrypt { kind: format!("${kind}$"), cause })?;
                 check_cost("cost", parts.get_cost(), BCRYPT_COST_MAX)?;
                 Ok(Self::Bcrypt(Secret::new(text)))
             }
@@ -51,7 +51,7 @@ impl PasswordHash {
                 let magic = if kind == "1" { "$1$" } else { "$apr1$" };
                 Md5Crypt::parse(magic, rest).map(Self::Md5Crypt).ok_or_else(|| incomplete(magic))
             }
-            _ => Err("has a hash of a kind that is not supported; make a new one with `htpasswd -B FILE NAME`".into()),
+            _ => Err(PasswordLineError::Unsupported),
         }
     }
 
@@ -76,8 +76,8 @@ pub(super) fn is_equal(hash: &[u8], computed: &[u8]) -> bool {
     aws_lc_rs::constant_time::verify_slices_are_equal(hash, computed).is_ok()
 }
 
-fn check_cost(what: &str, cost: u32, max: u32) -> Result<(), String> {
-    if cost <= max { Ok(()) } else { Err(format!("has a hash whose {what} is above {max}, so that each check would take minutes")) }
+fn check_cost(what: &'static str, cost: u32, max: u32) -> Result<(), PasswordLineError> {
+    if cost <= max { Ok(()) } else { Err(PasswordLineError::TooCostly { what, max }) }
 }
 
 /// Returns the number of rounds of a SHA-crypt hash such as `$5$rounds=5000$SALT$HASH`. `None` if it is malformed, or `HASH` does not have
@@ -97,7 +97,7 @@ fn sha_rounds(text: &str, length: usize) -> Option<u32> {
     params.to_string().strip_prefix("rounds=")?.parse().ok()
 }
 
-fn unhashed(text: &str) -> &'static str {
+fn unhashed(text: &str) -> PasswordLineError {
     let is_des = text.len() == 13 && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'));
-    if is_des { "in crypt's DES, of which only eight characters count" } else { "that is not hashed, or in an unknown way" }
+    if is_des { PasswordLineError::Des } else { PasswordLineError::Unhashed }
 }

@@ -88,10 +88,10 @@ fn an_unusable_line_is_named_and_not_quoted() {
         ("ann:$5$rounds=90000000$saltstring$5B8vYYiY.CVt1RlTTf8KbXBH3hsxY/GNooZaBBGWEc5", "line 2 has a hash whose number of rounds"),
     ];
     for (line, expected) in cases {
-        let error = PasswordFile::parse(format!("#\n{line}\n").as_bytes(), [1, 2]).err().expect(line);
+        let error = PasswordFile::parse(format!("#\n{line}\n").as_bytes(), [1, 2]).err().expect(line).to_string();
         assert!(error.starts_with(expected) && !error.contains("secret"), "{line}: {error}");
     }
-    assert!(PasswordFile::parse(b"\xe4:x", [1, 2]).is_err_and(|why| why.contains("line 1 is not UTF-8")));
+    assert!(PasswordFile::parse(b"\xe4:x", [1, 2]).is_err_and(|why| why.to_string().contains("line 1 is not UTF-8")));
 }
 
 #[test]

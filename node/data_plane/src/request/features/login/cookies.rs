@@ -40,6 +40,16 @@ pub(super) struct CookieJar<'a> {
     pub(super) sent: &'a LoginCookies,
 }
 
+/// Why a session cannot be written into cookies.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SessionCookieError {
+    #[error("{}", super::pages::NO_KEYRING)]
+    NoKeyring,
+    /// `largest` names a token or a claim, without its value.
+    #[error("the session has {size} bytes, and cookies can take {max}; its largest part is {largest}")]
+    TooLarge { size: usize, max: usize, largest: String },
+}
+
 impl LoginCookies {
     pub(super) fn take(headers: &mut HeaderMap) -> Option<Box<Self>> {
         Some(take_cookies(headers, is_own)).filter(|taken| !taken.is_empty()).map(|taken| Box::new(Self(taken)))
@@ -116,7 +126,11 @@ impl CookieJar<'_> {
 
     /// Returns the first of these login sessions that fits into cookies, if need be without its ID token. `Err` says why none does, for
     /// operators.
-    pub(super) fn first_that_fits(&self, sessions: impl Iterator<Item = Session>, context: &mut RequestContext) -> Result<Session, String> {
+    pub(super) fn first_that_fits(
+        &self,
+        sessions: impl Iterator<Item = Session>,
+        context: &mut RequestContext,
+    ) -> Result<Session, SessionCookieError> {
         let mut first_error = None;
         for mut session in sessions {
             let Err(why) = self.seal(&session, context) else { return Ok(session) };
@@ -126,23 +140,23 @@ impl CookieJar<'_> {
             }
             first_error.get_or_insert(why);
         }
-        Err(first_error.unwrap_or_default())
+        Err(first_error.expect("callers offer at least one session"))
     }
 
-    fn seal(&self, session: &Session, context: &RequestContext) -> Result<String, String> {
-        let sealed = self.login.seal("session", self.site.host()).close(session.id, session).ok_or(super::pages::NO_KEYRING)?;
+    fn seal(&self, session: &Session, context: &RequestContext) -> Result<String, SessionCookieError> {
+        let sealed = self.login.seal("session", self.site.host()).close(session.id, session).ok_or(SessionCookieError::NoKeyring)?;
         // The rest of a head needs room, too. Otherwise every request of this browser would get 431.
         let max = (PARTS_MAX * PART_SIZE).min(context.connection.settings.listener.bounds.head_size.0 as usize / 8 * 5);
         if sealed.len() > max {
             let size = sealed.len();
             let largest = session.largest_part();
-            return Err(format!("the session has {size} bytes, and cookies can take {max}; its largest part is {largest}"));
+            return Err(SessionCookieError::TooLarge { size, max, largest });
         }
         Ok(sealed)
     }
 
     /// Sets the cookies of a session. `Err` tells operators why that is not possible.
-    pub(super) fn set_session(&self, session: &Session, now: u64, context: &mut RequestContext) -> Result<(), String> {
+    pub(super) fn set_session(&self, session: &Session, now: u64, context: &mut RequestContext) -> Result<(), SessionCookieError> {
         let sealed = self.seal(session, context)?;
         let count = sealed.len().div_ceil(PART_SIZE);
         let lifetime = session.ends(&self.login.policy).saturating_sub(now);

@@ -148,15 +148,26 @@ pub(super) async fn by_issuer(visit: &LoginVisit, body: IncomingBody, context: &
     result.expect("a visit has a login")
 }
 
+/// Why a verified token does not end a session. The messages follow "the logout token".
+#[derive(Debug, thiserror::Error)]
+enum LogoutTokenError {
+    #[error("lacks the event of a logout, or has a `nonce`")]
+    NotLogout,
+    #[error("has neither `sid` nor `sub`")]
+    NoSubject,
+    #[error("was not issued within ten minutes of now")]
+    Stale,
+}
+
 /// Checks the claims of a logout token (Back-Channel Logout, section 2.6). An ID token must not pass for one.
-fn check_logout_token(claims: &Claims, now: u64) -> Result<(), &'static str> {
+fn check_logout_token(claims: &Claims, now: u64) -> Result<(), LogoutTokenError> {
     let members = claims.members();
     if !members.get("events").is_some_and(|events| events[EVENT].is_object()) || members.contains_key("nonce") {
-        Err("lacks the event of a logout, or has a `nonce`")
+        Err(LogoutTokenError::NotLogout)
     } else if claims.text("sid").or(claims.text("sub")).is_none() {
-        Err("has neither `sid` nor `sub`")
+        Err(LogoutTokenError::NoSubject)
     } else if members.get("iat").and_then(Value::as_f64).is_none_or(|issued| now.abs_diff(issued as u64) > TOKEN_AGE_MAX) {
-        Err("was not issued within ten minutes of now")
+        Err(LogoutTokenError::Stale)
     } else {
         Ok(())
     }

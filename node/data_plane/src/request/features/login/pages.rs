@@ -45,8 +45,8 @@ pub(super) fn invalid(why: impl Into<String>) -> Failure {
     Failure(LoginRefusal::Invalid, why.into())
 }
 
-pub(super) fn unavailable(why: impl Into<String>) -> Failure {
-    Failure(LoginRefusal::Unavailable, why.into())
+pub(super) fn unavailable(why: impl ToString) -> Failure {
+    Failure(LoginRefusal::Unavailable, why.to_string())
 }
 
 pub(in crate::request) async fn respond(

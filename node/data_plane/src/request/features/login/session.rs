@@ -154,7 +154,7 @@ pub(in crate::request) async fn renew(
         });
         *session = match jar.first_that_fits(sizes, context) {
             Ok(renewed) => renewed,
-            Err(why) => return Err(give_up(why, &jar, context)),
+            Err(why) => return Err(give_up(why.to_string(), &jar, context)),
         };
         shown.standing = standing(session, (provider, login), Some(route), world.wall_time());
         if !session.knows(login.policy.claims_for(route)) {
@@ -171,7 +171,7 @@ pub(in crate::request) async fn renew(
     if (shown.session.round != first_round || !shown.has_current_seal)
         && let Err(why) = jar.set_session(&shown.session, unix_seconds(world.wall_time()), context)
     {
-        return Err(give_up(why, &jar, context));
+        return Err(give_up(why.to_string(), &jar, context));
     }
     match shown.standing {
         Standing::Good | Standing::Due => Ok(shown.signed_in(login)),

@@ -135,9 +135,12 @@ async fn order_broker(node: &Arc<Node>, config: Option<Arc<QueueConfig>>, order:
     let is_left_in_redis = queue.status().left_in_redis.is_some();
     let is_in_redis = is_left_in_redis || config.as_ref().is_some_and(|config| matches!(config.store, QueueStore::Redis { .. }));
     match order.action.clone() {
-        QueueAction::Move(to) if is_left_in_redis => {
-            Some(queue.jobs.run(None, |count| async move { node.requests.move_stream(&own, &to, &count).await }).await)
-        }
+        QueueAction::Move(to) if is_left_in_redis => Some(
+            queue
+                .jobs
+                .run(None, |count| async move { node.requests.move_stream(&own, &to, &count).await.map_err(|error| error.to_string()) })
+                .await,
+        ),
         QueueAction::Move(to) if config.is_some() && to != order.queue => Some(QueueOrderResult::failed(
             "messages are moved out of Redis once their queue is gone from the configuration, and out of no other broker",
         )),

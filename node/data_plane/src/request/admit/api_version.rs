@@ -35,6 +35,9 @@ pub enum VersionError {
     },
 }
 
+/// A name that no version of the API has, cut to `SHOWN_MAX` characters.
+struct UnknownVersion(String);
+
 /// Returns the index of the API version that the request asks for. The first source (path, header, query or media type) that names a
 /// version decides, even if it does not exist: another version could answer in a form that the caller does not understand.
 pub(in crate::request) fn choose_version(versions: &RouteVersions, request: VersionRequest<'_>) -> Result<usize, VersionError> {
@@ -63,7 +66,7 @@ pub(in crate::request) fn choose_version(versions: &RouteVersions, request: Vers
     });
     match named {
         Some(Ok(index)) => Ok(index),
-        Some(Err(name)) => Err(VersionError::Unknown { name, known: known() }),
+        Some(Err(UnknownVersion(name))) => Err(VersionError::Unknown { name, known: known() }),
         None => api.default.filter(|index| !refused.contains(index)).ok_or_else(|| VersionError::Missing { known: known() }),
     }
 }
@@ -74,7 +77,7 @@ struct MediaVersions {
     /// The index and `q` weight of the existing API version that the header weights highest. The first wins a tie.
     best: Option<(usize, f32)>,
     /// The first API version that the header names and that does not exist.
-    unknown: Option<String>,
+    unknown: Option<UnknownVersion>,
     /// The indexes of the API versions that the caller refuses with `q=0`.
     refused: Vec<usize>,
 }
@@ -95,7 +98,7 @@ impl MediaVersions {
         found
     }
 
-    fn preferred(self) -> Option<Result<usize, String>> {
+    fn preferred(self) -> Option<Result<usize, UnknownVersion>> {
         self.best.map(|(index, _)| Ok(index)).or(self.unknown.map(Err))
     }
 }
@@ -106,17 +109,17 @@ fn weight(media_type: &str) -> f32 {
     parameter.and_then(|(_, value)| value.trim().parse().ok()).filter(|weight| (0.0..=1.0).contains(weight)).unwrap_or(1.0)
 }
 
-/// Returns the index of the API version with this name, or the shortened name as the error. `v2` is also found as `2` and `V2`.
-fn find(api: &ApiConfig, text: &str) -> Result<usize, String> {
+/// Returns the index of the API version with this name. `v2` is also found as `2` and `V2`.
+fn find(api: &ApiConfig, text: &str) -> Result<usize, UnknownVersion> {
     let found = api.versions.iter().position(|version| {
         let bare = version.name.strip_prefix('v').filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
         version.name.eq_ignore_ascii_case(text) || bare.is_some_and(|bare| bare == text)
     });
-    found.ok_or_else(|| text.chars().take(SHOWN_MAX).collect())
+    found.ok_or_else(|| UnknownVersion(text.chars().take(SHOWN_MAX).collect()))
 }
 
 /// The version in `application/json;version=2` or `application/vnd.shop.v2+json`. `None` if the media type names none.
-fn in_media_type(api: &ApiConfig, media_type: &str) -> Option<Result<usize, String>> {
+fn in_media_type(api: &ApiConfig, media_type: &str) -> Option<Result<usize, UnknownVersion>> {
     let media_type = media_type.to_ascii_lowercase();
     let mut parts = media_type.split(';').map(str::trim);
     let (kind, subtype) = parts.next()?.split_once('/')?;

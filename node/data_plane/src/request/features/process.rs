@@ -7,6 +7,7 @@
 mod by_http;
 mod changes;
 mod connection;
+mod error;
 mod ext_proc;
 
 pub(in crate::request) use changes::{ProcessedHeaders, ProcessedPath};
@@ -25,6 +26,7 @@ use crate::{
 use bytes::Bytes;
 use changes::ShownRequest;
 use config::{ProcessorFailure, ProcessorProtocol, ShownPart, WHOLE_BODY_MAX};
+use error::ProcessorError;
 use ext_proc::Stream;
 use http::{Response, header, request::Parts};
 use http_body::Body as _;
@@ -51,7 +53,7 @@ enum Stop {
     /// The processor has answered in the endpoint's place.
     Answered(RefusedResponse),
     /// The processor has not answered in time, or its answer is invalid.
-    Failed(String),
+    Failed(ProcessorError),
     /// The body is too large to send to the external processor, or has broken off.
     Unread(Rejection),
 }
@@ -135,7 +137,7 @@ fn conclude(
         }
         Err(Stop::Failed(why)) => {
             let refuses = config.failure == ProcessorFailure::Refuse && !config.is_shadow();
-            (ProcessorResult::Failed, Some(why), refuses.then_some(on_failure))
+            (ProcessorResult::Failed, Some(why.to_string()), refuses.then_some(on_failure))
         }
         Err(Stop::Unread(why)) => (ProcessorResult::Unread, Some(why.title().to_string()), Some(why)),
     };
@@ -179,7 +181,7 @@ impl Asked<'_, '_> {
         let live = self.admitted.live_route;
         let longest = self.body.size_hint().exact().or(live.route.max_body.map(|size| size.0));
         if processor.config.is_shadow() && longest.is_none_or(|length| length > WHOLE_BODY_MAX) {
-            return Err(Stop::Failed("the body may be too large to show".into()));
+            return Err(Stop::Failed(ProcessorError::RequestNotShown));
         }
         bodies::read_in_place(self.body, live, context).await.map(Some).map_err(Stop::Unread)
     }

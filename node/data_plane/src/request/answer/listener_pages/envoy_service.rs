@@ -44,7 +44,7 @@ pub(super) async fn respond(
         return Ok(response(&RateLimitResponse { overall_code: Code::OverLimit.into(), raw_body, ..RateLimitResponse::default() }));
     };
     context.has_unread_body = false;
-    let call = read_call(body).map_err(|why| Rejection::Call(CallRefusal::Content(why)))?;
+    let call = read_call(body).map_err(|why| Rejection::Call(CallRefusal::Content(why.to_string())))?;
     let snapshot = context.snapshot.clone();
     let now = environment.world.now();
     let decision = EnvoyDecision::new(&call, &snapshot.envoy, &environment.limiter, now);
@@ -60,12 +60,23 @@ pub(super) async fn respond(
     Ok(response(&decision.response()))
 }
 
-fn read_call(body: Bytes) -> Result<RateLimitRequest, String> {
-    let call: RateLimitRequest = unary::decode(body).ok_or("the body is not one RateLimitRequest without compression")?;
+/// Why the body of a rate limit call is refused.
+#[derive(Debug, thiserror::Error)]
+enum LimitCallError {
+    #[error("the body is not one RateLimitRequest without compression")]
+    Malformed,
+    #[error("`domain` is empty")]
+    NoDomain,
+    #[error("a call has 1 to {DESCRIPTORS_MAX} descriptors, and this one has {count}")]
+    DescriptorCount { count: usize },
+}
+
+fn read_call(body: Bytes) -> Result<RateLimitRequest, LimitCallError> {
+    let call: RateLimitRequest = unary::decode(body).ok_or(LimitCallError::Malformed)?;
     match call.descriptors.len() {
-        _ if call.domain.is_empty() => Err("`domain` is empty".into()),
+        _ if call.domain.is_empty() => Err(LimitCallError::NoDomain),
         1..=DESCRIPTORS_MAX => Ok(call),
-        count => Err(format!("a call has 1 to {DESCRIPTORS_MAX} descriptors, and this one has {count}")),
+        count => Err(LimitCallError::DescriptorCount { count }),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Calls an external processor over plain HTTP with a copy of the request. A 2xx response lets the request pass, a 3xx or 4xx response is
 //! returned to the caller, and anything else counts as a failure of the processor.
 
-use super::{Asked, Stop, connection::Connection};
+use super::{Asked, ProcessorError, Stop, connection::Connection};
 use crate::{
     live::{
         auth::{self, HeaderEdit},
@@ -26,7 +26,7 @@ pub(super) async fn ask(processor: &Arc<LiveProcessor>, mut asked: Asked<'_, '_>
         Some(body) => headers.insert(header::CONTENT_LENGTH, body.len().into()),
         None => headers.remove(header::CONTENT_LENGTH),
     };
-    let target = PathAndQuery::try_from(asked.shown.target.as_str()).map_err(|_| Stop::Failed("the target is too long".into()))?;
+    let target = PathAndQuery::try_from(asked.shown.target.as_str()).map_err(|error| Stop::Failed(ProcessorError::LongTarget(error)))?;
     let body = body.map_or(AttemptBody::Empty, |body| AttemptBody::Replayable(ReplayBuffer::whole(body)));
     let mut connection = Connection::new(processor, &asked.shown.headers, context);
     connection.begin_to_wait();
@@ -37,7 +37,7 @@ pub(super) async fn ask(processor: &Arc<LiveProcessor>, mut asked: Asked<'_, '_>
         return Ok(());
     }
     if head.status.is_server_error() || head.status == StatusCode::NOT_MODIFIED || head.status.as_u16() > 599 {
-        return Err(Stop::Failed(format!("status {}", head.status.as_u16())));
+        return Err(Stop::Failed(ProcessorError::Status { status: head.status }));
     }
     let is_passed_on =
         |name| name != header::SERVER && (body.is_some() || ![header::CONTENT_TYPE, header::CONTENT_ENCODING].contains(&name));
@@ -52,5 +52,5 @@ pub(super) async fn ask(processor: &Arc<LiveProcessor>, mut asked: Asked<'_, '_>
 }
 
 async fn read(body: ResponseBody) -> Result<Bytes, Stop> {
-    Limited::new(body, ANSWER_MAX).collect().await.map(|whole| whole.to_bytes()).map_err(|error| Stop::Failed(error.to_string()))
+    Limited::new(body, ANSWER_MAX).collect().await.map(|whole| whole.to_bytes()).map_err(|error| Stop::Failed(ProcessorError::Body(error)))
 }

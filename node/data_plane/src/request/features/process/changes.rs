@@ -1,6 +1,7 @@
 //! Validates the changes that an external processor asks for by the same rules as a caller's request head, and applies them. Each change is
 //! applied completely or not at all.
 
+use super::error::{ProcessedPathError, ProcessorError};
 use crate::{
     live::{
         auth::{self, HeaderEdit},
@@ -54,11 +55,11 @@ pub(super) struct HeadChange {
 }
 
 impl HeadChange {
-    pub(super) fn read(mutation: Option<HeaderMutation>) -> Result<Self, String> {
+    pub(super) fn read(mutation: Option<HeaderMutation>) -> Result<Self, ProcessorError> {
         let HeaderMutation { set_headers, remove_headers } = mutation.unwrap_or_default();
         let mut change = Self::default();
         if set_headers.len() + remove_headers.len() > CHANGES_MAX {
-            return Err(format!("it changes more than {CHANGES_MAX} headers"));
+            return Err(ProcessorError::ManyChanges { max: CHANGES_MAX });
         }
         // Envoy's protocol has these ignored, here and in `add`.
         for name in remove_headers.into_iter().filter(|name| !name.starts_with(':') && !name.eq_ignore_ascii_case("host")) {
@@ -70,7 +71,7 @@ impl HeadChange {
         Ok(change)
     }
 
-    fn add(&mut self, option: HeaderValueOption) -> Result<(), String> {
+    fn add(&mut self, option: HeaderValueOption) -> Result<(), ProcessorError> {
         let action = option.append_action();
         let header = option.header.unwrap_or_default();
         let value = if header.raw_value.is_empty() { header.value.as_bytes() } else { &header.raw_value };
@@ -86,7 +87,7 @@ impl HeadChange {
             return Ok(());
         }
         let value =
-            HeaderValue::from_bytes(value.trim_ascii()).map_err(|_| format!("it gives `{name}` a value that no header can have"))?;
+            HeaderValue::from_bytes(value.trim_ascii()).map_err(|source| ProcessorError::InvalidValue { name: name.clone(), source })?;
         self.edits.push(match action {
             _ if option.append.is_some_and(|append| append.value) => HeaderEdit::Add(name, value),
             // Envoy replaces a header unless `append` is true, and the first of these is what is sent if nothing is said.
@@ -98,7 +99,7 @@ impl HeadChange {
     }
 
     /// Returns the headers with the edits applied. A header that only shoal may write can only be set to its current value.
-    pub(super) fn applied_to(&self, headers: &HeaderMap) -> Result<HeaderMap, String> {
+    pub(super) fn applied_to(&self, headers: &HeaderMap) -> Result<HeaderMap, ProcessorError> {
         let changes = |edit: &&HeaderEdit| match edit {
             HeaderEdit::Remove(name) => headers.contains_key(name),
             HeaderEdit::Set(name, value) => !headers.get_all(name).iter().eq([value]),
@@ -106,7 +107,7 @@ impl HeadChange {
         };
         let is_shoals = |name: &HeaderName| !head_checks::is_editable(name) || config::is_identity_header(&name.as_str().replace('_', "-"));
         if let Some(edit) = self.edits.iter().filter(changes).find(|edit| is_shoals(edit.name())) {
-            return Err(format!("it changes `{}`, which only shoal may write", edit.name()));
+            return Err(ProcessorError::ReservedHeader { name: edit.name().clone() });
         }
         let mut changed = headers.clone();
         auth::edit_headers(&mut changed, self.edits.clone());
@@ -114,28 +115,28 @@ impl HeadChange {
     }
 
     /// Returns the status and the headers of a response with the change applied.
-    pub(super) fn of_response(&self, mut status: StatusCode, headers: &HeaderMap) -> Result<(StatusCode, HeaderMap), String> {
+    pub(super) fn of_response(&self, mut status: StatusCode, headers: &HeaderMap) -> Result<(StatusCode, HeaderMap), ProcessorError> {
         for (name, value) in &self.pseudo {
             match (&**name, value.parse()) {
                 (":status", Ok(new)) if new == status.as_u16() => {}
                 (":status", Ok(new)) if !status.is_informational() => status = final_status(new)?,
                 (":method" | ":authority" | ":scheme", _) => {}
-                _ => return Err(format!("it cannot give the response this `{}`", shortened(name))),
+                _ => return Err(ProcessorError::ResponsePseudoHeader { name: shortened(name) }),
             }
         }
         Ok((status, self.applied_to(headers)?))
     }
 }
 
-pub(super) fn final_status(code: u16) -> Result<StatusCode, String> {
+pub(super) fn final_status(code: u16) -> Result<StatusCode, ProcessorError> {
     match StatusCode::from_u16(code) {
         Ok(status) if (200..=599).contains(&code) => Ok(status),
-        _ => Err(format!("it answers with the status {code}")),
+        _ => Err(ProcessorError::InvalidStatus { code }),
     }
 }
 
-fn header_name(text: &str) -> Result<HeaderName, String> {
-    HeaderName::from_bytes(text.as_bytes()).map_err(|_| format!("`{}` is not a header that it can change", shortened(text)))
+fn header_name(text: &str) -> Result<HeaderName, ProcessorError> {
+    HeaderName::from_bytes(text.as_bytes()).map_err(|source| ProcessorError::InvalidName { name: shortened(text), source })
 }
 
 fn shortened(name: &str) -> String {
@@ -155,19 +156,24 @@ impl ShownRequest {
         self.remark.take()
     }
 
-    pub(super) fn change(&mut self, change: &HeadChange, admitted: &AdmittedRequest<'_>, listener: &ListenerConfig) -> Result<(), String> {
+    pub(super) fn change(
+        &mut self,
+        change: &HeadChange,
+        admitted: &AdmittedRequest<'_>,
+        listener: &ListenerConfig,
+    ) -> Result<(), ProcessorError> {
         let route = &admitted.live_route.route;
         let headers = change.applied_to(&self.headers)?;
         let set = change.edits.iter().filter(|edit| !matches!(edit, HeaderEdit::Remove(_))).map(HeaderEdit::name);
         if let Some(name) =
             set.into_iter().find(|name| name.as_str().contains('_') && route.underscores_at(listener) != UnderscoreRule::Keep)
         {
-            return Err(format!("it sets `{name}`, and the listener passes on no header with an underscore"));
+            return Err(ProcessorError::Underscore { name: name.clone() });
         }
         let size = |headers: &HeaderMap| headers.iter().map(|(name, value)| (name.as_str().len() + value.len()) as u64).sum::<u64>();
         let bounds = route.bounds_at(listener);
         if headers.len() > bounds.head_count.max(self.headers.len()) || size(&headers) > bounds.head_size.0.max(size(&self.headers)) {
-            return Err("it makes the head larger than the listener allows".into());
+            return Err(ProcessorError::LargeHead);
         }
         let mut target = None;
         for (name, value) in &change.pseudo {
@@ -180,9 +186,9 @@ impl ShownRequest {
             };
             match &**name {
                 _ if is_same => {}
-                ":path" => target = Some(read_target(value, admitted, listener).map_err(|why| format!("it sets a path that {why}"))?),
+                ":path" => target = Some(read_target(value, admitted, listener)?),
                 ":method" | ":scheme" | ":authority" => self.remark = Some(format!("its change of `{name}` is ignored")),
-                _ => return Err(format!("it cannot give the request a `{}`", shortened(name))),
+                _ => return Err(ProcessorError::RequestPseudoHeader { name: shortened(name) }),
             }
         }
         if let Some((path, query)) = target {
@@ -231,23 +237,23 @@ impl ShownRequest {
     }
 }
 
-/// Parses and checks the path and query that a processor has set. The error is a phrase that follows "a path that" in a message.
+/// Parses and checks the path and query that a processor has set.
 fn read_target(
     text: &str,
     admitted: &AdmittedRequest<'_>,
     listener: &ListenerConfig,
-) -> Result<(NormalPath<'static>, String), &'static str> {
+) -> Result<(NormalPath<'static>, String), ProcessedPathError> {
     let (path, query) = text.split_once('?').unwrap_or((text, ""));
     let route = &admitted.live_route.route;
     let is_target =
         text.len() as u64 <= route.bounds_at(listener).uri_size.0 && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
-    let path = match request_target::normalise(path) {
-        Ok(path) if is_target => path,
-        _ => return Err("no caller could send"),
-    };
-    routing::check_spelling(&path, route).map_err(|_| "the route refuses")?;
+    let path = request_target::normalise(path).map_err(|error| ProcessedPathError::Invalid { source: Some(error) })?;
+    if !is_target {
+        return Err(ProcessedPathError::Invalid { source: None });
+    }
+    routing::check_spelling(&path, route).map_err(|rejection| ProcessedPathError::Refused(Box::new(rejection)))?;
     if route.operation.is_some() && path.text != admitted.checked.path.text {
-        return Err("may be that of another operation");
+        return Err(ProcessedPathError::OtherOperation);
     }
     Ok((NormalPath { text: Cow::Owned(path.text.into_owned()), ..path }, request_target::escape_query(query).into_owned()))
 }

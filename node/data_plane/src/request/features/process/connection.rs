@@ -1,6 +1,6 @@
 //! Sends a request to an external processor's service. Failures count against the health of that service, never of the route's service.
 
-use super::Stop;
+use super::{ProcessorError, Stop};
 use crate::{
     live::snapshot::LiveProcessor,
     request::{
@@ -14,7 +14,6 @@ use crate::{
 };
 use actors::service::{EndpointFailure, choice::Affinity};
 use cluster::World;
-use config::format_duration;
 use http::{HeaderMap, Method, Response, uri::PathAndQuery};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
@@ -76,7 +75,7 @@ impl Connection {
                 to.service().metrics.count_response(response.status());
                 Ok(response)
             }
-            Ok(Err(why)) => Err(Stop::Failed(why.title().into())),
+            Ok(Err(why)) => Err(Stop::Failed(ProcessorError::Forward { rejection: Box::new(why) })),
             Err(_) => Err(self.late()),
         }
     }
@@ -87,7 +86,7 @@ impl Connection {
 
     fn late(&mut self) -> Stop {
         self.attempts.end(self.world.now(), true, Some(EndpointFailure::Timeout));
-        Stop::Failed(format!("no answer within {}", format_duration(self.timeout)))
+        Stop::Failed(ProcessorError::TimedOut { timeout: self.timeout })
     }
 }
 

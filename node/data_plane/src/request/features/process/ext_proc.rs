@@ -6,7 +6,7 @@ mod messages;
 
 pub(in crate::request) use messages::ImmediateStatus;
 
-use super::{Asked, Stop, connection::Connection};
+use super::{Asked, ProcessorError, Stop, connection::Connection};
 use crate::{
     bodies::memory::MemoryBudget,
     live::snapshot::LiveProcessor,
@@ -124,7 +124,7 @@ impl Stream {
         }
         let max_body = asked.admitted.live_route.route.max_body.map_or(u64::MAX, |size| size.0);
         if change.body.as_ref().is_some_and(|body| body.len() as u64 > max_body || asked.admitted.checked.head.upgrade.is_some()) {
-            return Err(Stop::Failed("it gives the request a body that the route refuses".into()));
+            return Err(Stop::Failed(ProcessorError::RefusedBody));
         }
         asked.shown.change(&change.head, asked.admitted, &context.connection.settings.listener).map_err(Stop::Failed)?;
         if let Some(body) = change.body {
@@ -160,7 +160,7 @@ impl Stream {
         }
         let size_max = admitted.live_route.route.response.body_max();
         if self.processor().config.is_shadow() && !whole_response::is_at_hand(response, size_max) {
-            return Err(Stop::Failed("the response may be too large to show, or is compressed or a part".into()));
+            return Err(Stop::Failed(ProcessorError::ResponseNotShown));
         }
         let mut whole = whole_response::read(response, size_max, context).await.map_err(Stop::Unread)?;
         let change = self.ask_about_body(Part::ResponseBody, whole.bytes.clone(), whole.trailers.is_none(), context).await?;
@@ -274,7 +274,7 @@ impl Stream {
         let body = ReplayBuffer::new(Box::new(upload));
         let (head, body) = self.connection.send(target, headers, AttemptBody::Replayable(body)).await?.into_parts();
         if head.status != StatusCode::OK || !has_grpc_content(&head.headers) {
-            return Err(Stop::Failed(format!("it answers with status {} and no gRPC", head.status.as_u16())));
+            return Err(Stop::Failed(ProcessorError::NotGrpc { status: head.status }));
         }
         if head.headers.contains_key(GRPC_STATUS) {
             check_status(&head.headers).map(|()| Incoming::Ended)

@@ -5,13 +5,36 @@
 use crate::{
     membership::member_pages::QueueOrders,
     outbound::redis::RedisQueue,
-    queues::{JobCount, Message, Position, Queue, QueueAction, QueueOrder, QueueStatus},
-    request::{answer::enqueue, environment::RequestEnvironment},
+    queues::{JobCount, Message, MessageId, Position, Queue, QueueAction, QueueOrder, QueueRefusal, QueueStatus},
+    request::{Rejection, answer::enqueue, environment::RequestEnvironment},
 };
 use cluster::BoxFuture;
 use config::{QueueConfig, QueueStore};
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::{io, sync::Arc};
+
+/// Why a move has stopped. The messages that were moved until then stay in the destination.
+#[derive(Debug, thiserror::Error)]
+pub enum MoveError {
+    #[error("its configuration has no queue `{name}`")]
+    NoQueue { name: String },
+    #[error("it delivers from `{queue}`; pause that queue first")]
+    NotPaused { queue: Arc<str> },
+    #[error(transparent)]
+    Files(#[from] io::Error),
+    #[error("{why}")]
+    Redis { why: String },
+    #[error("message {id} would lose its caller; add the `secret` of the old queue to `{queue}`")]
+    LosesCaller { id: MessageId, queue: Arc<str> },
+    #[error("`{queue}` has messages of another document")]
+    OtherDocument { queue: Arc<str> },
+    #[error("`{queue}` is full; raise its `size`")]
+    Full { queue: Arc<str> },
+    #[error("dead letters are left, because a broker takes none; replay them and move again, or discard them")]
+    DeadLetters,
+    #[error("`{queue}` has not taken message {id}: {}", Rejection::Queue(*refusal).title())]
+    NotTaken { id: MessageId, queue: Arc<str>, refusal: QueueRefusal },
+}
 
 impl QueueOrders for RequestEnvironment {
     fn carry_out(self: Arc<Self>, order: QueueOrder) -> BoxFuture<'static, Value> {
@@ -20,23 +43,25 @@ impl QueueOrders for RequestEnvironment {
             let Some(from) = self.queues.get(&order.queue) else { return Value::Null };
             let to = to.clone();
             let source = from.clone();
-            let result = from.jobs.run(order.job, |count| async move { self.move_files(&source, &to, &count).await }).await;
+            let result = from
+                .jobs
+                .run(order.job, |count| async move { self.move_files(&source, &to, &count).await.map_err(|error| error.to_string()) })
+                .await;
             json!(result)
         })
     }
 }
 
 impl RequestEnvironment {
-    fn target(&self, name: &str) -> Result<Arc<QueueConfig>, String> {
-        self.snapshot.load().queue(name).map(|live| live.config.clone()).ok_or_else(|| format!("its configuration has no queue `{name}`"))
+    fn target(&self, name: &str) -> Result<Arc<QueueConfig>, MoveError> {
+        self.snapshot.load().queue(name).map(|live| live.config.clone()).ok_or_else(|| MoveError::NoQueue { name: name.into() })
     }
 
-    async fn move_files(&self, from: &Arc<Queue>, to: &str, count: &JobCount) -> Result<(), String> {
-        let failed = |error: std::io::Error| error.to_string();
+    async fn move_files(&self, from: &Arc<Queue>, to: &str, count: &JobCount) -> Result<(), MoveError> {
         if !from.has_files() {
             return Ok(());
         }
-        from.with_files(|_| Ok(())).await.map_err(failed)?;
+        from.with_files(|_| Ok(())).await?;
         let QueueStatus { waiting, dead, is_paused, .. } = *from.status();
         if waiting + dead == 0 {
             return Ok(());
@@ -44,17 +69,17 @@ impl RequestEnvironment {
         let to = self.target(to)?;
         let is_on_disk = self.target(&from.name).is_ok_and(|config| !config.store.is_broker());
         if is_on_disk && (to.name == from.name || !is_paused) {
-            return if to.name == from.name { Ok(()) } else { Err(format!("it delivers from `{}`; pause that queue first", from.name)) };
+            return if to.name == from.name { Ok(()) } else { Err(MoveError::NotPaused { queue: from.name.clone() }) };
         }
         for is_dead in [false, true] {
             let mut at = Position::default();
-            let end = from.with_files(move |files| Ok(files.end(is_dead))).await.map_err(failed)?;
+            let end = from.with_files(move |files| Ok(files.end(is_dead))).await?;
             while at < end {
-                let (found, next) = from.with_files(move |files| files.look(is_dead, at)).await.map_err(failed)?;
+                let (found, next) = from.with_files(move |files| files.look(is_dead, at)).await?;
                 let (mut positions, messages): (Vec<_>, Vec<_>) = found.into_iter().unzip();
                 let (given, result) = self.give(messages, is_dead, &to).await;
                 positions.truncate(given);
-                from.with_files(move |files| files.hand_over(is_dead, &positions)).await.map_err(failed)?;
+                from.with_files(move |files| files.hand_over(is_dead, &positions)).await?;
                 count.add(given as u64);
                 from.changed.notify_one();
                 result?;
@@ -65,20 +90,21 @@ impl RequestEnvironment {
     }
 
     /// Moves the messages that are left in Redis under the name of the queue `from` to the queue `to`.
-    pub async fn move_stream(&self, from: &Queue, to: &str, count: &JobCount) -> Result<(), String> {
+    pub async fn move_stream(&self, from: &Queue, to: &str, count: &JobCount) -> Result<(), MoveError> {
         let to = self.target(to)?;
         let stream = RedisQueue { store: &self.redis_queues, queue: from, world: &*self.world };
-        let (waiting, dead) = stream.counts().await?;
+        let of_redis = |why| MoveError::Redis { why };
+        let (waiting, dead) = stream.counts().await.map_err(of_redis)?;
         for (is_dead, total) in [(false, waiting), (true, dead)] {
             let until = count.get() + total;
             while count.get() < until {
                 let mut entries = Vec::new();
                 let mut messages = Vec::new();
-                for (entry, failure, message) in stream.first_entries(is_dead).await? {
+                for (entry, failure, message) in stream.first_entries(is_dead).await.map_err(of_redis)? {
                     let (message, is_forged) = self.read_of_broker(message, &to);
                     if is_forged {
                         let id = message.envelope.id;
-                        return Err(format!("message {id} would lose its caller; add the `secret` of the old queue to `{}`", to.name));
+                        return Err(MoveError::LosesCaller { id, queue: to.name.clone() });
                     }
                     entries.push(entry);
                     messages.push(Message { failure, ..message });
@@ -87,7 +113,7 @@ impl RequestEnvironment {
                     break;
                 }
                 let (given, result) = self.give(messages, is_dead, &to).await;
-                stream.delete(is_dead, &entries[..given]).await?;
+                stream.delete(is_dead, &entries[..given]).await.map_err(of_redis)?;
                 count.add(given as u64);
                 result?;
             }
@@ -96,7 +122,7 @@ impl RequestEnvironment {
     }
 
     /// Stores messages in the queue `to`. Returns how many it has confirmed, and the error if not all.
-    async fn give(&self, messages: Vec<Message>, is_dead: bool, to: &QueueConfig) -> (usize, Result<(), String>) {
+    async fn give(&self, messages: Vec<Message>, is_dead: bool, to: &QueueConfig) -> (usize, Result<(), MoveError>) {
         let queue = self.queues.get_or_add(&to.name);
         let all = messages.len();
         if all == 0 {
@@ -104,17 +130,17 @@ impl RequestEnvironment {
         }
         if let QueueStore::Disk { size } = to.store {
             let taking = async {
-                let is_own = queue.claim(to).await.map_err(|error| error.to_string())?;
-                is_own.then_some(()).ok_or_else(|| format!("`{}` has messages of another document", to.name))?;
+                let is_own = queue.claim(to).await?;
+                is_own.then_some(()).ok_or_else(|| MoveError::OtherDocument { queue: to.name.clone() })?;
                 let is_taken = queue.with_files(move |files| files.take_over(is_dead, &messages, size.0)).await;
-                is_taken.map_err(|error| error.to_string())?.then_some(()).ok_or_else(|| format!("`{}` is full; raise its `size`", to.name))
+                is_taken?.then_some(()).ok_or_else(|| MoveError::Full { queue: to.name.clone() })
             };
             let taken = taking.await;
             queue.changed.notify_one();
             return (if taken.is_ok() { all } else { 0 }, taken);
         }
         if is_dead {
-            return (0, Err("dead letters are left, because a broker takes none; replay them and move again, or discard them".into()));
+            return (0, Err(MoveError::DeadLetters));
         }
         // One after the other, so that they keep their order.
         for (given, mut message) in messages.into_iter().enumerate() {
@@ -122,10 +148,7 @@ impl RequestEnvironment {
             let group = message.envelope.group.map(|hash| format!("{hash:016x}").into_bytes());
             message.envelope.fingerprint = None;
             if let Err(refusal) = enqueue::store_message((message, None), group.as_deref(), &queue, to, self).await {
-                return (
-                    given,
-                    Err(format!("`{}` has not taken message {id}: {}", to.name, crate::request::Rejection::Queue(refusal).title())),
-                );
+                return (given, Err(MoveError::NotTaken { id, queue: to.name.clone(), refusal }));
             }
         }
         (all, Ok(()))

@@ -3,7 +3,11 @@
 use crate::{
     bodies::memory::MemoryBudget,
     protocol::grpc_prefix::GrpcPrefix,
-    request::{ResponseBody, features::process::Stop, response_body::ResponseError},
+    request::{
+        ResponseBody,
+        features::process::{ProcessorError, Stop},
+        response_body::ResponseError,
+    },
 };
 use bytes::{Buf as _, Bytes};
 use config::WHOLE_BODY_MAX;
@@ -29,20 +33,20 @@ pub(super) enum Incoming {
 pub(super) fn check_status(trailers: &HeaderMap) -> Result<(), Stop> {
     match trailers.get(GRPC_STATUS).and_then(|status| status.to_str().ok()?.parse::<u32>().ok()) {
         Some(0) => Ok(()),
-        Some(status) => Err(Stop::Failed(format!("it ends the stream with gRPC status {status}"))),
-        None => Err(Stop::Failed("it ends the stream without a status".into())),
+        Some(status) => Err(Stop::Failed(ProcessorError::GrpcStatus { status })),
+        None => Err(Stop::Failed(ProcessorError::NoGrpcStatus)),
     }
 }
 
 fn broken_off(error: ResponseError) -> Stop {
-    Stop::Failed(format!("its stream broke off: {error}"))
+    Stop::Failed(ProcessorError::BrokenStream(error))
 }
 
 impl Incoming {
     /// Reads and decodes the processor's next message. `None` if it has ended the stream without an error.
     pub(super) async fn next_answer(&mut self, memory: &MemoryBudget) -> Result<Option<ProcessingResponse>, Stop> {
         let Some(message) = self.next_message(memory).await? else { return Ok(None) };
-        proto::unary::decode(message).map(Some).ok_or(Stop::Failed("its answer cannot be read".into()))
+        proto::unary::decode(message).map(Some).ok_or(Stop::Failed(ProcessorError::Unreadable))
     }
 
     /// Reads the processor's next gRPC message, including its prefix.
@@ -61,7 +65,7 @@ impl Incoming {
                         *self = Self::Ended;
                         return Ok(None);
                     }
-                    _ => return Err(Stop::Failed("its stream broke off".into())),
+                    _ => return Err(Stop::Failed(ProcessorError::ShortStream)),
                 }
             }
             let taken = rest.len().min(length - message.len());
@@ -72,7 +76,7 @@ impl Incoming {
             {
                 length += prefix.length;
                 if length > MESSAGE_MAX {
-                    return Err(Stop::Failed(format!("its answer has more than {} MiB", MESSAGE_MAX >> 20)));
+                    return Err(Stop::Failed(ProcessorError::LargeAnswer { max_mib: MESSAGE_MAX >> 20 }));
                 }
                 reserved.grow_to(length, length).then_some(()).ok_or_else(no_memory)?;
                 message.reserve_exact(length - GrpcPrefix::SIZE);

@@ -3,7 +3,10 @@
 use crate::{
     live::auth::{self, RefusedResponse},
     request::{
-        features::process::changes::{HeadChange, final_status},
+        features::process::{
+            ProcessorError,
+            changes::{HeadChange, final_status},
+        },
         transform::has_no_body,
     },
 };
@@ -79,13 +82,11 @@ impl Modes {
 
     /// Applies an external processor's `mode_override` to the configured modes in `self`. `DEFAULT` keeps the configured mode. A body that
     /// the processor wants streamed is sent in one message.
-    pub(super) fn overridden_by(self, mode: &ProcessingMode) -> Result<Self, String> {
+    pub(super) fn overridden_by(self, mode: &ProcessingMode) -> Result<Self, ProcessorError> {
         let body = |number: i32| match BodySendMode::try_from(number) {
             Ok(BodySendMode::None) => Ok(false),
             Ok(BodySendMode::Streamed | BodySendMode::Buffered | BodySendMode::BufferedPartial) => Ok(true),
-            Ok(BodySendMode::FullDuplexStreamed) | Err(_) => {
-                Err("it asks for FULL_DUPLEX_STREAMED or GRPC, and bodies are shown only as a whole")
-            }
+            Ok(BodySendMode::FullDuplexStreamed) | Err(_) => Err(ProcessorError::StreamedMode),
         };
         let fields = |mode, configured| if mode == HeaderSendMode::Default { configured } else { mode == HeaderSendMode::Send };
         Ok(Self {
@@ -103,7 +104,7 @@ impl Modes {
 }
 
 impl Change {
-    pub(super) fn read(answer: Option<Answer>, part: Part) -> Result<Self, String> {
+    pub(super) fn read(answer: Option<Answer>, part: Part) -> Result<Self, ProcessorError> {
         let common = match (part, answer) {
             (Part::RequestHead, Some(Answer::RequestHeaders(it)))
             | (Part::RequestBody, Some(Answer::RequestBody(it)))
@@ -112,7 +113,7 @@ impl Change {
             (Part::ResponseTrailers, Some(Answer::ResponseTrailers(it))) => {
                 CommonResponse { header_mutation: it.header_mutation, ..CommonResponse::default() }
             }
-            _ => return Err("its answer is for a different message than the one that was sent".into()),
+            _ => return Err(ProcessorError::OtherMessage),
         };
         let is_replaced = common.status() == ResponseStatus::ContinueAndReplace;
         let takes_body = is_replaced || matches!(part, Part::RequestBody | Part::ResponseBody);
@@ -121,7 +122,7 @@ impl Change {
             Some(Mutation::Body(body)) => Some(body),
             Some(Mutation::ClearBody(true)) => Some(Bytes::new()),
             Some(Mutation::StreamedResponse(_)) => {
-                return Err("it answers as for FULL_DUPLEX_STREAMED, and bodies are shown only as a whole".into());
+                return Err(ProcessorError::StreamedAnswer);
             }
             Some(Mutation::ClearBody(false)) | None => None,
         };
@@ -146,7 +147,7 @@ pub(super) fn fields(pseudo: &[(&str, Bytes)], headers: &HeaderMap) -> Option<me
     Some(messages::HeaderMap { headers: all.collect() })
 }
 
-pub(super) fn immediate_response(own: ImmediateResponse, method: &Method) -> Result<RefusedResponse, String> {
+pub(super) fn immediate_response(own: ImmediateResponse, method: &Method) -> Result<RefusedResponse, ProcessorError> {
     // Envoy takes no status for 200.
     let status = final_status(own.status.map_or(200, |status| u16::try_from(status.code).unwrap_or_default()))?;
     let (status, mut headers) = HeadChange::read(own.headers)?.of_response(status, &HeaderMap::new())?;

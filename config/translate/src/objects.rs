@@ -13,6 +13,7 @@
 mod backends;
 mod challenges;
 mod context;
+mod error;
 mod gateways;
 mod ingress;
 mod merge;

@@ -70,7 +70,7 @@ impl Backend {
             port_name: own.name,
             speaks_h2: matches!(&*own.app_protocol, "kubernetes.io/h2c" | "h2c" | "grpc"),
             external_name,
-            settings: settings.transpose().map_err(|why| Problem::new(Reason::InvalidSettings, why))?.unwrap_or_default(),
+            settings: settings.transpose().map_err(|why| Problem::new(Reason::InvalidSettings, why.to_string()))?.unwrap_or_default(),
             service,
         })
     }

@@ -3,6 +3,7 @@
 
 use super::{
     GATEWAY_GROUP, ObjectData, ObjectHost, ObjectKey, ObjectKind, ObjectStore,
+    error::{DataError, SharedUnavailable},
     gateways::Parent,
     ingress::{HostFacts, IngressHosts},
     object::Body,
@@ -169,39 +170,36 @@ impl<'a> Context<'a> {
         self.holds(Dependency::HostPath(Box::new((host.to_string(), path.to_string()))))
     }
 
-    pub(super) fn shared(&self) -> Result<&'a SharedDefinitions, String> {
+    pub(super) fn shared(&self) -> Result<&'a SharedDefinitions, SharedUnavailable> {
         self.depend_on(Dependency::Shared);
-        self.inputs.shared.ok_or_else(|| "the node cannot serve the document `main`, which may protect this route".into())
+        self.inputs.shared.ok_or(SharedUnavailable)
     }
 
     /// Returns the data of a Secret or ConfigMap. The error says why it cannot be read.
-    pub(super) fn data(&self, key: &ObjectKey) -> Result<&'a ObjectData, String> {
+    pub(super) fn data(&self, key: &ObjectKey) -> Result<&'a ObjectData, DataError> {
         let readable = &self.inputs.settings.secret_namespaces;
         if !readable.is_empty() && !readable.contains(&key.namespace) {
-            return Err(format!("{key} cannot be read: its namespace is not among `secret_namespaces` of shoal's configuration"));
+            return Err(DataError::NamespaceNotListed(key.clone()));
         }
         if self.body(key).is_none() {
             let is_forbidden = self.is_unknown(key.kind, &key.namespace);
-            return Err(if is_forbidden {
-                format!("{key} cannot be read: shoal has no Role in its namespace")
-            } else {
-                format!("there is no {key}")
-            });
+            return Err(if is_forbidden { DataError::Forbidden(key.clone()) } else { DataError::NotFound(key.clone()) });
         }
-        self.inputs.store.data(key).ok_or_else(|| format!("{key} cannot be read"))
+        self.inputs.store.data(key).ok_or_else(|| DataError::NotLoaded(key.clone()))
     }
 
     /// Adds one key of a Secret or ConfigMap to `files`, and returns its path.
-    pub(super) fn file(&self, owner: &ObjectKey, key: &str, files: &mut ObjectFiles) -> Result<PathBuf, String> {
-        let (path, content) = self.data(owner)?.file(owner, key).ok_or_else(|| format!("{owner} has no key `{key}`"))?;
+    pub(super) fn file(&self, owner: &ObjectKey, key: &str, files: &mut ObjectFiles) -> Result<PathBuf, DataError> {
+        let (path, content) =
+            self.data(owner)?.file(owner, key).ok_or_else(|| DataError::MissingKey { owner: owner.clone(), key: key.into() })?;
         files.insert(path.clone(), content);
         Ok(path)
     }
 
-    pub(super) fn certificate(&self, secret: &ObjectKey, files: &mut ObjectFiles) -> Result<CertificateFiles, String> {
+    pub(super) fn certificate(&self, secret: &ObjectKey, files: &mut ObjectFiles) -> Result<CertificateFiles, DataError> {
         let data = self.data(secret)?;
         if let Some(why) = &data.pair_problem {
-            return Err(format!("{secret} has no certificate with its key: {why}"));
+            return Err(DataError::InvalidCertificate { secret: secret.clone(), why: why.clone() });
         }
         if let Some(why) = &data.renewal_problem {
             self.note(Reason::BrokenRenewal, format!("the earlier certificate of {secret} stays in use: {why}"));
@@ -216,15 +214,15 @@ impl<'a> Context<'a> {
     }
 
     /// Joins the CA certificates of these Secrets or ConfigMaps in one file, and returns its path.
-    pub(super) fn authorities(&self, owners: &[ObjectKey], files: &mut ObjectFiles) -> Result<PathBuf, String> {
+    pub(super) fn authorities(&self, owners: &[ObjectKey], files: &mut ObjectFiles) -> Result<PathBuf, DataError> {
         let mut each = ObjectFiles::new();
         for owner in owners {
             if let Some(why) = &self.data(owner)?.authorities_problem {
-                return Err(format!("{owner} has no CAs in `ca.crt`: {why}"));
+                return Err(DataError::InvalidAuthorities { owner: owner.clone(), why: why.clone() });
             }
             self.file(owner, "ca.crt", &mut each)?;
         }
-        let first = each.keys().next().ok_or("no CAs are named")?;
+        let first = each.keys().next().ok_or(DataError::NoAuthorities)?;
         let path = if each.len() == 1 { first.clone() } else { first.with_file_name(format!("{:016x}.crt", super::fingerprint(&each))) };
         files.insert(path.clone(), each.values().map(|content| &**content).collect::<Vec<_>>().join(&b'\n').into());
         Ok(path)

@@ -9,6 +9,7 @@ pub(super) use service::{PortHistory, addresses_of, service_patch};
 use super::{
     ObjectKey, ObjectKind,
     context::{Context, Dependency},
+    error::SettingsError,
     fingerprint,
     object::Body,
     owners::{Claim, ClaimKind, owner_text},
@@ -65,7 +66,7 @@ pub(super) struct Parent {
 pub(super) struct GatewayFacts {
     pub(super) key: ObjectKey,
     /// The name of the ConfigMap with the Gateway's route defaults. With `Err`, the Gateway's routes refuse all requests.
-    pub(super) settings: Result<Option<String>, String>,
+    pub(super) settings: Result<Option<String>, Problem>,
     /// The Secret with the client certificate that is presented to pods.
     pub(super) client_certificate: Result<Option<ObjectKey>, Problem>,
 }
@@ -204,7 +205,7 @@ impl Gateways {
             listener.pending = pending(listener.port);
         }
 
-        let invalid_settings = facts.settings.as_ref().err().map(|why| Problem::new(Reason::InvalidParameters, why.clone()));
+        let invalid_settings = facts.settings.as_ref().err().cloned();
         let no_listener =
             by_port.is_empty().then(|| Problem::new(Reason::ListenersNotValid, "no listener can be served; see their conditions"));
         let refused = refused.or(invalid_settings).or(no_listener);
@@ -292,23 +293,27 @@ impl GatewayFacts {
     fn of(key: &ObjectKey, spec: &GatewaySpec, cx: &Context<'_>) -> Self {
         let certificate = |reference: &Reference| {
             let secret = cx.reference(key, reference, &[ObjectKind::Secret], Reason::InvalidClientCertificateRef)?;
-            cx.certificate(&secret, &mut ObjectFiles::new()).map_err(|why| Problem::new(Reason::InvalidClientCertificateRef, why))?;
+            cx.certificate(&secret, &mut ObjectFiles::new())
+                .map_err(|why| Problem::new(Reason::InvalidClientCertificateRef, why.to_string()))?;
             Ok(secret)
+        };
+        let settings = |reference: &Reference| {
+            checked_settings(key, reference, cx).map_err(|why| Problem::new(Reason::InvalidParameters, why.to_string()))
         };
         Self {
             key: key.clone(),
-            settings: spec.infrastructure.parameters_ref.as_ref().map(|reference| checked_settings(key, reference, cx)).transpose(),
+            settings: spec.infrastructure.parameters_ref.as_ref().map(settings).transpose(),
             client_certificate: spec.tls.backend.client_certificate_ref.as_ref().map(certificate).transpose(),
         }
     }
 }
 
 /// Checks a Gateway's settings ConfigMap on a trial route, so that the Gateway reports its errors before any route is attached.
-fn checked_settings(gateway: &ObjectKey, reference: &Reference, cx: &Context<'_>) -> Result<String, String> {
+fn checked_settings(gateway: &ObjectKey, reference: &Reference, cx: &Context<'_>) -> Result<String, SettingsError> {
     let Reference { group, name, .. } = reference;
     let kind = reference.kind.as_deref().unwrap_or_default();
     if !group.is_empty() || kind != "ConfigMap" {
-        return Err(format!("`parametersRef` names a ConfigMap, not `{kind}` of the group `{group}`"));
+        return Err(SettingsError::WrongKind { kind: kind.into(), group: group.clone() });
     }
     let settings = Settings::read(gateway, name, cx)?;
     let mut table = Table::default().with("match", "/**").with("auth", "none").with("service", "any");
@@ -317,7 +322,8 @@ fn checked_settings(gateway: &ObjectKey, reference: &Reference, cx: &Context<'_>
     let service = Table::default().with("endpoints", ["http://any.invalid"]);
     part.services.insert("any".into(), super::part::ServiceDraft { of: gateway.clone(), table: service, check: None });
     settings.define_in(&mut part);
-    part.build(gateway, cx).map(|_| name.into()).map_err(|why| why.to_string())
+    part.build(gateway, cx)?;
+    Ok(name.into())
 }
 
 impl Parent {

@@ -23,6 +23,7 @@ use super::{
     ObjectKey, ObjectKind,
     backends::Backend,
     context::Context,
+    error::{AnnotationError, BackendError},
     object::Body,
     owners::owner_text,
     part::{LAST_PRIORITY, PartDraft, RouteDraft},
@@ -38,6 +39,7 @@ use path_routes::Placement;
 use paths::{IngressPath, PathMatch};
 use serde_json::{Value, json};
 use snippets::{ConvertedHost, RuleList};
+use std::sync::Arc;
 
 /// The priority of fallback routes, such as that to a default backend: below all paths, and above the host's final 404.
 const FALLBACK_PRIORITY: i32 = -1;
@@ -47,7 +49,7 @@ struct IngressTranslation<'a, 'c> {
     ingress: &'a Ingress,
     paths: &'a [IngressPath],
     settings: &'a IngressSettings,
-    behaviour: &'a Result<Behaviour, String>,
+    behaviour: &'a Result<Behaviour, Arc<AnnotationError>>,
     outcome: Outcome,
     cx: &'a Context<'c>,
 }
@@ -81,7 +83,7 @@ pub(super) fn translate(body: &Body, settings: &IngressSettings, cx: &Context<'_
         return Some(Outcome::default());
     }
     let paths = IngressPath::all_of(&ingress);
-    let behaviour = Behaviour::read(key, &annotations, settings, cx);
+    let behaviour = Behaviour::read(key, &annotations, settings, cx).map_err(Arc::new);
     let outcome = Outcome { has_own_guards: annotations.may_restrict(), ..Outcome::default() };
     let mut translation = IngressTranslation { key, ingress: &ingress, paths: &paths, settings, behaviour: &behaviour, outcome, cx };
     let mut unused_aliases = annotations.aliases();
@@ -114,10 +116,10 @@ pub(super) fn translate(body: &Body, settings: &IngressSettings, cx: &Context<'_
     Some(translation.outcome)
 }
 
-fn find_backend(ingress: &ObjectKey, backend: &IngressBackend, cx: &Context<'_>) -> Result<Backend, String> {
-    let written = backend.service.as_ref().ok_or("only a Service can be a backend")?;
+fn find_backend(ingress: &ObjectKey, backend: &IngressBackend, cx: &Context<'_>) -> Result<Backend, BackendError> {
+    let written = backend.service.as_ref().ok_or(BackendError::NotService)?;
     let service = ObjectKey::new(ObjectKind::Service, &ingress.namespace, &written.name);
-    Backend::find(service, written.port.port(), cx).map_err(|problem| problem.message)
+    Backend::find(service, written.port.port(), cx).map_err(BackendError::Unresolved)
 }
 
 impl IngressTranslation<'_, '_> {

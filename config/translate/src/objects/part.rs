@@ -4,6 +4,7 @@
 use super::{
     ObjectKey, ObjectKind, PART_FILE,
     context::Context,
+    error::{CheckError, PartError},
     fingerprint,
     pods::PodSource,
     shortened,
@@ -16,7 +17,7 @@ use config::{
     check::{CheckedPart, PartValues, RouteExtras, check_object_part},
     documents::ObjectFiles,
 };
-use std::{cell::RefCell, collections::BTreeMap, fmt, sync::Arc};
+use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
 
 /// The route keys that say which requests a route matches.
 const MATCHING: [&str; 7] = ["id", "match", "listen", "headers", "query", "path_regex", "priority"];
@@ -75,29 +76,6 @@ pub(super) struct BuiltService {
     /// A hash of the service's settings. Configuration fragments that define a service of the same name share that service.
     pub(super) fingerprint: u64,
     pub(super) pods: Option<PodSource>,
-}
-
-/// Why configuration that was translated from a Kubernetes object cannot be served.
-#[derive(Debug)]
-pub(super) struct PartError {
-    /// Where the faulty value comes from. `None` if it is from the Kubernetes object itself, or no single value is at fault.
-    pub(super) origin: Option<Origin>,
-    pub(super) message: String,
-}
-
-impl From<String> for PartError {
-    fn from(message: String) -> Self {
-        Self { origin: None, message }
-    }
-}
-
-impl fmt::Display for PartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(origin) = &self.origin {
-            write!(f, "{origin}: ")?;
-        }
-        f.write_str(&self.message)
-    }
 }
 
 impl RouteDraft {
@@ -165,13 +143,13 @@ impl PartDraft {
         let root = values.root(&tables);
         let part = PartValues { document: &document, files: &files, root, count: values.origins.len() };
         let check = || check_object_part(part, &extras, &finish, (shared, &cx.inputs.settings.allowances), cx.inputs.host.source());
-        let checked = catch_panic(check).map_err(|why| format!("shoal has failed while reading this: {why}; report this as a bug"))?;
+        let checked = catch_panic(check).map_err(|message| PartError::Panicked { message })?;
         let CheckedPart { routes, services, limits, providers } =
-            checked.map_err(|problems| explained(&problems, &document, &values.origins))?;
+            checked.map_err(|problems| explained(problems, &document, &values.origins))?;
         if !providers.is_empty() || services.iter().any(|service| service.tls != config::EndpointTls::default()) {
             let mut carried = CarriedFiles::default();
             carried.of_objects = Arc::clone(&files);
-            cx.inputs.host.try_prepare(&services, &providers, &carried)?;
+            cx.inputs.host.try_prepare(&services, &providers, &carried).map_err(|why| PartError::NotPrepared { why })?;
         }
         let mut sources = sources.into_inner();
         let service = |config: Arc<ServiceConfig>| BuiltService {
@@ -193,7 +171,7 @@ impl PartDraft {
 
 /// Builds configuration in which `routes` keep their matches but refuse all requests. A route whose match is invalid too is dropped, and
 /// the last such error is also returned.
-pub(super) fn closed(routes: &[RouteDraft], why: &str, owner: &ObjectKey, cx: &Context<'_>) -> (Vec<BuiltPart>, Option<String>) {
+pub(super) fn closed(routes: &[RouteDraft], why: &str, owner: &ObjectKey, cx: &Context<'_>) -> (Vec<BuiltPart>, Option<PartError>) {
     let refusal = if owner.kind == ObjectKind::Ingress { RouteRefusal::InvalidIngress } else { RouteRefusal::InvalidRule };
     let refusal = refusal(shortened(why, 500).into());
     let mut parts = Vec::new();
@@ -201,15 +179,18 @@ pub(super) fn closed(routes: &[RouteDraft], why: &str, owner: &ObjectKey, cx: &C
     for route in routes {
         match PartDraft::of_routes(vec![route.refusing(refusal.clone())]).build(owner, cx) {
             Ok(part) => parts.push(part),
-            Err(why) => dropped = Some(why.to_string()),
+            Err(why) => dropped = Some(why),
         }
     }
     (parts, dropped)
 }
 
-fn explained(problems: &[ConfigProblem], document: &Document, origins: &[Option<Origin>]) -> PartError {
-    let Some(ConfigProblem { place, code, message, help, .. }) = problems.first() else { return String::new().into() };
-    let is_own = place.document() == Some(&document.name);
-    let origin = if is_own { origins.get(PartValues::position(place)).cloned().flatten() } else { None };
-    PartError { origin, message: format!("{code} {message}{}", help.as_ref().map(|help| format!("; {help}")).unwrap_or_default()) }
+fn explained(problems: Vec<ConfigProblem>, document: &Document, origins: &[Option<Origin>]) -> PartError {
+    let origin = match problems.first() {
+        Some(ConfigProblem { place, .. }) if place.document() == Some(&document.name) => {
+            origins.get(PartValues::position(place)).cloned().flatten()
+        }
+        _ => None,
+    };
+    PartError::Invalid { origin, source: CheckError { problems } }
 }

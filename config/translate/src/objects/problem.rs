@@ -1,6 +1,7 @@
 //! A problem with a Kubernetes object: the reason and message that are reported in a status condition or an Event.
 
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
+#[error("{message}")]
 pub(super) struct Problem {
     pub(super) reason: Reason,
     pub(super) message: String,

@@ -6,19 +6,20 @@
 use super::{
     ObjectKey, ObjectKind,
     context::Context,
+    error::{DataError, EntryError, SettingsError, UrlError},
     part::PartDraft,
     problem::Reason,
     specs::Namespace,
     table::{Entry, Origin, Table},
     text, texts,
 };
-use config::{ColdSort as _, allowances::SharedKind, documents::ObjectFiles, names::is_valid_name, spelling::closest_match, strip_bom};
+use config::{ColdSort as _, allowances::SharedKind, documents::ObjectFiles, names::is_valid_name, strip_bom};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use toml::de::{DeTable, DeValue};
 
-const FILE: &str = "shoal.toml";
-const SIZE_MAX: usize = 64 << 10;
+pub(super) const FILE: &str = "shoal.toml";
+pub(super) const SIZE_MAX: usize = 64 << 10;
 
 /// The route keys that a settings ConfigMap may have: no match, no action, and nothing that reaches beyond the route, as `purge`, `process`
 /// and `mirror` would.
@@ -44,16 +45,16 @@ pub(super) struct Settings {
 
 impl Settings {
     /// Reads the settings ConfigMap `name`. `user` is the route, Ingress, Gateway or Service that names it.
-    pub(super) fn read(user: &ObjectKey, name: &str, cx: &Context<'_>) -> Result<Self, String> {
+    pub(super) fn read(user: &ObjectKey, name: &str, cx: &Context<'_>) -> Result<Self, SettingsError> {
         let map = ObjectKey::new(ObjectKind::ConfigMap, &user.namespace, name);
-        let content = cx.data(&map)?.files.get(FILE).ok_or_else(|| format!("{map} has no key `{FILE}`"))?;
+        let content = cx.data(&map)?.files.get(FILE).ok_or_else(|| DataError::MissingKey { owner: map.clone(), key: FILE.into() })?;
         let mut settings = Self::default();
         let mut own = BTreeMap::<(String, String), Table>::new();
         let mut named = Vec::new();
         for mut entry in entries(&map, content)? {
-            check_key(&entry.path[0], user.kind).map_err(|why| entry.explain(why))?;
+            check_key(&entry.path[0], user.kind).map_err(|why| entry_error(&entry, why))?;
             let is_definition = matches!(entry.path[0].as_str(), "auth" | "limit") && entry.path.len() > 2;
-            settings.resolve_files(&mut entry.value, &map, is_definition, cx).map_err(|why| entry.explain(why))?;
+            settings.resolve_files(&mut entry.value, &map, is_definition, cx).map_err(|why| entry_error(&entry, why))?;
             if is_definition {
                 let path = entry.path.split_off(2);
                 let [kind, name] = <[String; 2]>::try_from(entry.path).expect("two keys are left");
@@ -61,7 +62,7 @@ impl Settings {
             } else if entry.path == ["locked"] {
                 settings.locked = texts(&entry.value).map(String::from).collect();
                 if !entry.value.is_array() || settings.locked.iter().any(|key| !ROUTE_KEYS.contains(&key.as_str())) {
-                    return Err(entry.explain("`locked` is a list of keys, as in [\"auth\", \"allow\"]"));
+                    return Err(entry_error(&entry, EntryError::InvalidLocked));
                 }
             } else if matches!(entry.path[0].as_str(), "auth" | "limit") {
                 named.push(entry);
@@ -72,7 +73,7 @@ impl Settings {
         let mut names = BTreeMap::new();
         for ((kind, name), table) in own {
             let origin = table.entries[0].origin.clone();
-            check_definition(&kind, &name, &table, user, cx).map_err(|why| table.entries[0].explain(why))?;
+            check_definition(&kind, &name, &table, user, cx).map_err(|why| entry_error(&table.entries[0], why))?;
             let private = map.part_name(&name);
             settings.definitions.insert((kind.clone(), private.clone()), table);
             if !named.iter().any(|entry: &Entry| entry.path[0] == kind) {
@@ -84,7 +85,7 @@ impl Settings {
         }
         for mut entry in named {
             if entry.path != ["auth", "except"] {
-                resolve_names(&mut entry.value, &entry.path[0], &names, user, cx).map_err(|why| entry.explain(why))?;
+                resolve_names(&mut entry.value, &entry.path[0], &names, user, cx).map_err(|why| entry_error(&entry, why))?;
             }
             settings.keys.put(entry);
         }
@@ -92,7 +93,7 @@ impl Settings {
     }
 
     /// Replaces `secret:NAME/KEY` and `configmap:NAME/KEY` by the path of that key. Only providers can use a Secret.
-    fn resolve_files(&mut self, value: &mut Value, map: &ObjectKey, is_definition: bool, cx: &Context<'_>) -> Result<(), String> {
+    fn resolve_files(&mut self, value: &mut Value, map: &ObjectKey, is_definition: bool, cx: &Context<'_>) -> Result<(), EntryError> {
         match value {
             Value::Array(all) => all.iter_mut().try_for_each(|value| self.resolve_files(value, map, is_definition, cx)),
             Value::Object(all) => all.values_mut().try_for_each(|value| self.resolve_files(value, map, is_definition, cx)),
@@ -102,7 +103,7 @@ impl Settings {
                     Some(("configmap", address)) => (ObjectKind::ConfigMap, address),
                     _ => return Ok(()),
                 };
-                let (name, key) = address.split_once('/').ok_or_else(|| format!("`{written}` lacks a key: write `{written}/KEY`"))?;
+                let (name, key) = address.split_once('/').ok_or_else(|| EntryError::FileWithoutKey { written: written.clone() })?;
                 *written = cx.file(&ObjectKey::new(kind, &map.namespace, name), key, &mut self.files)?.display().to_string();
                 Ok(())
             }
@@ -111,13 +112,13 @@ impl Settings {
     }
 
     /// Returns a route's `own` keys laid over these settings of its Gateway. Fails if the route would change a locked key.
-    pub(super) fn as_defaults_for(&self, own: &Table) -> Result<Table, String> {
+    pub(super) fn as_defaults_for(&self, own: &Table) -> Result<Table, SettingsError> {
         if let Some(key) = self.locked.iter().find(|key| own.has(key)) {
-            return Err(format!("`{key}` is locked by the settings of the Gateway"));
+            return Err(SettingsError::Locked { key: key.clone() });
         }
         let is_lifted = |key: &&String| own.has("transparent") && LIFTED_KEYS.contains(&key.as_str());
         if let Some(key) = self.locked.iter().find(is_lifted) {
-            return Err(format!("`transparent` would change `{key}`, which is locked by the settings of the Gateway"));
+            return Err(SettingsError::TransparentChangesLocked { key: key.clone() });
         }
         let mut keys = self.keys.clone();
         keys.overlay(own);
@@ -134,9 +135,9 @@ impl Settings {
     }
 
     /// Merges the settings of two ConfigMaps of one rule. A key in both is an error, because the overridden value might protect the route.
-    pub(super) fn beside(mut self, other: Self) -> Result<Self, String> {
+    pub(super) fn beside(mut self, other: Self) -> Result<Self, SettingsError> {
         if let Some(entry) = other.keys.entries.iter().find(|entry| self.keys.has(&entry.path[0])) {
-            return Err(entry.explain(format_args!("another ConfigMap of the rule has `{}`, too", entry.path[0])));
+            return Err(entry_error(entry, EntryError::DuplicateKey { key: entry.path[0].clone() }));
         }
         self.keys.overlay(&other.keys);
         self.definitions.extend(other.definitions);
@@ -151,16 +152,24 @@ impl Settings {
     }
 }
 
+fn entry_error(entry: &Entry, error: EntryError) -> SettingsError {
+    SettingsError::Entry { origin: entry.origin.clone(), source: Box::new(error) }
+}
+
 /// Parses the TOML of a settings ConfigMap into its values, each with its full key and its line.
-fn entries(map: &ObjectKey, content: &[u8]) -> Result<Vec<Entry>, String> {
+fn entries(map: &ObjectKey, content: &[u8]) -> Result<Vec<Entry>, SettingsError> {
     if content.len() > SIZE_MAX {
-        return Err(format!("`{FILE}` of {map} has more than {} KiB", SIZE_MAX >> 10));
+        return Err(SettingsError::TooLarge { map: map.clone() });
     }
-    let text = strip_bom(str::from_utf8(content).map_err(|_| format!("`{FILE}` of {map} is not UTF-8 text"))?);
+    let text = strip_bom(str::from_utf8(content).map_err(|source| SettingsError::NotUtf8 { map: map.clone(), source })?);
     let starts: Vec<usize> = text.match_indices('\n').map(|(at, _)| at + 1).collect();
-    let origin = |at: usize| format!("{map}, line {}", starts.partition_point(|start| *start <= at) + 1);
-    let parsed =
-        DeTable::parse(text).map_err(|error| format!("{}: {}", origin(error.span().map_or(0, |span| span.start)), error.message()))?;
+    let line_of = |at: usize| starts.partition_point(|start| *start <= at) + 1;
+    let origin = |at: usize| format!("{map}, line {}", line_of(at));
+    let parsed = DeTable::parse(text).map_err(|error| SettingsError::Syntax {
+        map: map.clone(),
+        line: line_of(error.span().map_or(0, |span| span.start)),
+        source: Box::new(error),
+    })?;
     let mut found = Vec::new();
     let mut open = vec![(Vec::new(), parsed.get_ref())];
     while let Some((outer, table)) = open.pop() {
@@ -177,7 +186,7 @@ fn entries(map: &ObjectKey, content: &[u8]) -> Result<Vec<Entry>, String> {
     }
     found.cold_sort_by_key(|(at, _)| *at);
     if found.is_empty() || found.len() > 1_000 {
-        return Err(format!("`{FILE}` of {map} has {} keys, and needs from 1 to 1,000", found.len()));
+        return Err(SettingsError::KeyCount { map: map.clone(), count: found.len() });
     }
     Ok(found.into_iter().map(|(_, entry)| entry).collect())
 }
@@ -194,40 +203,34 @@ fn plain(value: &DeValue<'_>) -> Value {
     }
 }
 
-fn check_key(key: &str, user: ObjectKind) -> Result<(), String> {
+fn check_key(key: &str, user: ObjectKind) -> Result<(), EntryError> {
     let known = if user == ObjectKind::Service { SERVICE_KEYS } else { ROUTE_KEYS };
     if known.contains(&key) || key == "locked" && user == ObjectKind::Gateway {
         return Ok(());
     }
-    let help = closest_match(key, known.iter().copied())
-        .map_or_else(|| format!("it can have {}", known.join(", ")), |it| format!("did you mean `{it}`?"));
-    Err(format!("`{key}` is not a key for the settings of a {}; {help}", user.name()))
+    Err(EntryError::UnknownKey { key: key.into(), user, known })
 }
 
-fn check_definition(kind: &str, name: &str, table: &Table, user: &ObjectKey, cx: &Context<'_>) -> Result<(), String> {
+fn check_definition(kind: &str, name: &str, table: &Table, user: &ObjectKey, cx: &Context<'_>) -> Result<(), EntryError> {
     let value = |key: &str| table.get(key).map_or("", |entry| text(&entry.value));
     if !is_valid_name(name) {
-        return Err(format!("`{name}` cannot be a name; write letters, digits and `-`"));
+        return Err(EntryError::InvalidName { name: name.into() });
     }
     if kind == "limit" {
-        return if table.has("envoy") || table.has("backend") {
-            Err("`envoy` and `backend` are for the limits of the node".into())
-        } else {
-            Ok(())
-        };
+        return if table.has("envoy") || table.has("backend") { Err(EntryError::NodeOnlyLimit) } else { Ok(()) };
     }
     if value("type") == "api_key" || value("issuer") == "cluster" {
-        return Err("the keys and tokens of the cluster need a provider of the node, which `providers` of [[config.allow]] shares".into());
+        return Err(EntryError::NodeOnlyProvider);
     }
     let asks_issuer = !["jwks", "public_key", "secret"].iter().any(|key| table.has(key));
     let urls = [value("url"), value("jwks"), if asks_issuer { value("issuer") } else { "" }];
-    urls.into_iter().filter(|url| url.contains("://")).try_for_each(|url| check_url(url, user, cx))
+    urls.into_iter().filter(|url| url.contains("://")).try_for_each(|url| check_url(url, user, cx)).map_err(EntryError::Url)
 }
 
 /// Refuses an address that may be a Service of another namespace, or the node itself, unless the node allows it.
-pub(super) fn check_url(url: &str, user: &ObjectKey, cx: &Context<'_>) -> Result<(), String> {
-    let host = url.parse::<http::Uri>().ok().and_then(|url| Some(url.host()?.trim_end_matches('.').to_ascii_lowercase()));
-    let host = host.ok_or_else(|| format!("`{url}` is not a URL"))?;
+pub(super) fn check_url(url: &str, user: &ObjectKey, cx: &Context<'_>) -> Result<(), UrlError> {
+    let parsed = url.parse::<http::Uri>().map_err(|source| UrlError::Syntax { url: url.into(), source })?;
+    let host = parsed.host().ok_or_else(|| UrlError::NoHost { url: url.into() })?.trim_end_matches('.').to_ascii_lowercase();
     let labels: Vec<&str> = host.split('.').collect();
     let is_public = match labels[..] {
         [_, namespace, "svc", ..] => *namespace == *user.namespace,
@@ -254,7 +257,7 @@ pub(super) fn check_url(url: &str, user: &ObjectKey, cx: &Context<'_>) -> Result
             );
             Ok(())
         }
-        allowed => allowed.map_err(|refusal| format!("{refusal} (with the chart: `objects.allow`)")),
+        allowed => allowed.map_err(UrlError::Forbidden),
     }
 }
 
@@ -266,7 +269,7 @@ fn resolve_names(
     own: &BTreeMap<(String, String), String>,
     user: &ObjectKey,
     cx: &Context<'_>,
-) -> Result<(), String> {
+) -> Result<(), EntryError> {
     match value {
         Value::Array(all) => all.iter_mut().try_for_each(|value| resolve_names(value, kind, own, user, cx)),
         Value::String(name) => {
@@ -279,8 +282,8 @@ fn resolve_names(
                 return Ok(());
             }
             let shared = if kind == "auth" { SharedKind::Provider } else { SharedKind::Limit };
-            cx.inputs.settings.allowances.check_shared(&user.document(), shared, name).map_err(|refusal| refusal.to_string())
+            cx.inputs.settings.allowances.check_shared(&user.document(), shared, name).map_err(EntryError::NotShared)
         }
-        _ => Err(format!("`{kind}` is a name or a list of names")),
+        _ => Err(EntryError::ExpectedNames { key: kind.into() }),
     }
 }

@@ -25,16 +25,11 @@ use std::collections::BTreeMap;
 pub(crate) type Texts = BTreeMap<String, String>;
 
 /// The error that a Kubernetes object has a field of the wrong type. An API server that validates objects holds no such object.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{object} cannot be read: {source}")]
 pub(crate) struct Unreadable {
     object: ObjectKey,
     source: serde_json::Error,
-}
-
-impl std::fmt::Display for Unreadable {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} cannot be read: {}", self.object, self.source)
-    }
 }
 
 specs! {

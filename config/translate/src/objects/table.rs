@@ -44,13 +44,6 @@ impl fmt::Display for Origin {
     }
 }
 
-impl Entry {
-    /// Prefixes `message` with where this configuration value comes from, such as an annotation.
-    pub(super) fn explain(&self, message: impl fmt::Display) -> String {
-        self.origin.as_ref().map_or_else(|| message.to_string(), |origin| format!("{origin}: {message}"))
-    }
-}
-
 /// The TOML tables of a route that are merged key by key when settings are overridden. Others are replaced as a whole.
 const MERGED: [&str; 3] = ["request", "response", "deadlines"];
 

@@ -5,6 +5,7 @@ use super::{
     GATEWAY_GROUP, ObjectKey, ObjectKind,
     backends::{Backend, ServiceVariant},
     context::Context,
+    error::BackendError,
     object::Body,
     problem::{Problem, Reason},
     specs::{
@@ -37,10 +38,10 @@ pub(super) fn apply(
     files: &mut ObjectFiles,
     uses: &mut Vec<PolicyUse>,
     cx: &Context<'_>,
-) -> Result<(), String> {
+) -> Result<(), BackendError> {
     let policies = cx.all(ObjectKind::BackendTlsPolicy, &backend.service.namespace);
-    let read = |policy: &&Arc<Body>| Ok((policy.key.clone(), policy.spec::<PolicySpec>().map_err(|why| why.to_string())?));
-    let policies = policies.iter().map(read).collect::<Result<Vec<_>, String>>()?;
+    let read = |policy: &&Arc<Body>| policy.spec::<PolicySpec>().map(|spec| (policy.key.clone(), spec));
+    let policies = policies.iter().map(read).collect::<Result<Vec<_>, _>>()?;
     let mut winner = None;
     // One for the port comes before one for the whole Service.
     for section in [Some(backend.port_name.as_str()), None] {
@@ -53,7 +54,8 @@ pub(super) fn apply(
         }
     }
     let Some((policy, validation)) = winner else { return Ok(()) };
-    if let Some(ca) = authorities(policy, validation, files, cx).map_err(|problem| format!("{policy}: {}", problem.message))? {
+    let invalid = |source| BackendError::InvalidPolicy { policy: policy.clone(), source };
+    if let Some(ca) = authorities(policy, validation, files, cx).map_err(invalid)? {
         variant.keys.set("tls.ca", ca);
     }
     variant.is_tls = true;
@@ -77,7 +79,7 @@ fn authorities(
     }
     let owner = |it: &Reference| cx.reference(policy, &it.local(), &[ObjectKind::ConfigMap, ObjectKind::Secret], Reason::InvalidKind);
     let owners = references.iter().map(owner).collect::<Result<Vec<_>, _>>()?;
-    let path = cx.authorities(&owners, files).map_err(|why| Problem::new(Reason::InvalidCACertificateRef, why))?;
+    let path = cx.authorities(&owners, files).map_err(|why| Problem::new(Reason::InvalidCACertificateRef, why.to_string()))?;
     Ok(Some(path.display().to_string()))
 }
 

@@ -103,7 +103,7 @@ impl Listener {
         }
         for reference in references {
             let secret = cx.reference(owner, reference, &[ObjectKind::Secret], Reason::InvalidCertificateRef);
-            match secret.and_then(|secret| cx.certificate(&secret, files).map_err(invalid)) {
+            match secret.and_then(|secret| cx.certificate(&secret, files).map_err(|why| invalid(why.to_string()))) {
                 Ok(certificate) => self.certificates.push(certificate),
                 Err(problem) => self.unresolved = Some(problem),
             }
@@ -123,7 +123,9 @@ impl Listener {
         }
         let owner = |it| cx.reference(gateway, it, &[ObjectKind::ConfigMap, ObjectKind::Secret], Reason::InvalidCACertificateKind);
         let owners = validation.ca_certificate_refs.iter().map(owner).collect::<Result<Vec<_>, _>>();
-        match owners.and_then(|owners| cx.authorities(&owners, files).map_err(|why| Problem::new(Reason::InvalidCACertificateRef, why))) {
+        match owners
+            .and_then(|owners| cx.authorities(&owners, files).map_err(|why| Problem::new(Reason::InvalidCACertificateRef, why.to_string())))
+        {
             Ok(path) => self.client_ca = Some(path),
             Err(problem) => {
                 self.refused = Some(Problem::new(Reason::NoValidCACertificate, problem.message.clone()));

@@ -9,6 +9,7 @@ use super::{
 use crate::objects::{
     ObjectKey,
     context::Context,
+    error::AnnotationError,
     part::PartDraft,
     problem::Reason,
     stable_hash,
@@ -35,23 +36,20 @@ pub(super) struct Access {
 }
 
 impl Access {
-    pub(super) fn read(ingress: &ObjectKey, annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<Self, String> {
+    pub(super) fn read(ingress: &ObjectKey, annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<Self, AnnotationError> {
         if annotations.asks_for_certificates() {
-            return Err(
-                "`auth-tls-secret` is not supported: a listener of shoal has one `client_ca` for all hosts. A Gateway can have its own"
-                    .into(),
-            );
+            return Err(AnnotationError::ClientCertificates);
         }
         let mut access = Self::default();
         for (key, name) in [("allow", ALLOW_LISTS[0]), ("allow", ALLOW_LISTS[1]), ("deny", "denylist-source-range")] {
             // ingress-nginx refuses all callers then.
             if annotations.is_empty(name) && !(key == "allow" && ALLOW_LISTS.iter().any(|other| annotations.get(other).is_some())) {
-                return Err(format!("`{name}` is empty; give it networks, or take it away"));
+                return Err(AnnotationError::EmptyNetworks { annotation: name });
             }
             if annotations.get(name).is_some() {
                 let networks: Vec<_> = annotations.list(name).into_iter().map(values::network).collect();
                 if networks.is_empty() {
-                    return Err(format!("`{name}` has no network"));
+                    return Err(AnnotationError::NoNetwork { annotation: name });
                 }
                 access.keys.set(key, networks);
                 access.keys.mark_origin(&Origin::required(name));
@@ -70,11 +68,12 @@ impl Access {
         !self.keys.entries.is_empty() || self.basic.is_some() || self.external.is_some()
     }
 
-    fn read_limits(&mut self, annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<(), String> {
+    fn read_limits(&mut self, annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<(), AnnotationError> {
         let factor = annotations.number("limit-burst-multiplier").filter(|factor| *factor > 0).unwrap_or(5);
         for (name, unit) in [("limit-rps", Some("s")), ("limit-rpm", Some("min")), ("limit-connections", None)] {
             let Some(written) = annotations.get(name) else { continue };
-            let count: u64 = written.parse().map_err(|_| format!("`{name}` is a number, and not `{written}`"))?;
+            let count: u64 =
+                written.parse().map_err(|source| AnnotationError::InvalidNumber { annotation: name, written: written.into(), source })?;
             let mut table = match unit {
                 _ if count == 0 => continue,
                 Some(unit) => {
@@ -95,15 +94,13 @@ impl Access {
         Ok(())
     }
 
-    fn read_basic(&mut self, ingress: &ObjectKey, annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<(), String> {
+    fn read_basic(&mut self, ingress: &ObjectKey, annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<(), AnnotationError> {
         let realm = annotations.get("auth-realm");
         let secret = match (annotations.get("auth-type"), annotations.get("auth-secret"), annotations.get("auth-secret-type")) {
             (None, None, _) => return Ok(()),
             (Some("basic"), Some(secret), None | Some("auth-file")) => own_secret(ingress, "auth-secret", secret)?,
             _ => {
-                return Err(
-                    "shoal knows `auth-type: basic` with an `auth-secret` whose key `auth` is an htpasswd file, and no other form".into()
-                );
+                return Err(AnnotationError::AuthType);
             }
         };
         let mut table =
@@ -125,7 +122,7 @@ impl Access {
         host: &str,
         part: &mut PartDraft,
         cx: &Context<'_>,
-    ) -> Result<Table, String> {
+    ) -> Result<Table, AnnotationError> {
         let mut keys = self.keys.clone();
         part.files.extend(self.files.clone());
         let mut define = |kind: &str, name: &str, table: Table| {
@@ -152,9 +149,7 @@ impl Access {
         {
             let is_joinable = global.names.len() == 1 || global.rule == if self.is_any_enough { AuthRule::Any } else { AuthRule::All };
             if !is_joinable || !global.exempt.is_empty() {
-                return Err(
-                    "a route cannot ask for this and for the `auth` of [defaults]; `enable-global-auth: false` does without that".into()
-                );
+                return Err(AnnotationError::GlobalAuthConflict);
             }
             providers.extend(global.names.iter().map(|name| name.value.to_string()));
         }
@@ -175,9 +170,9 @@ impl Access {
 
 /// Returns the networks that are exempt from authentication. With `satisfy: any`, callers from the networks in `allow` need no credential,
 /// unless `deny` lists them too. All other callers can still get access with a credential.
-fn exempt_networks(lists: &Table) -> Result<Value, String> {
+fn exempt_networks(lists: &Table) -> Result<Value, AnnotationError> {
     let read = |key: &str| networks::parse(lists.get(key).into_iter().flat_map(|entry| texts(&entry.value)));
     let exempt = read("allow").zip(read("deny")).and_then(|(allowed, denied)| networks::without_all(allowed, &denied));
-    let exempt = exempt.ok_or("a `source-range` has something that is not a network")?;
+    let exempt = exempt.ok_or(AnnotationError::InvalidNetwork)?;
     Ok(exempt.iter().map(ToString::to_string).collect())
 }

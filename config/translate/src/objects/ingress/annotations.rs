@@ -3,6 +3,7 @@
 use crate::objects::{
     ObjectKey, ObjectKind,
     context::Context,
+    error::AnnotationError,
     object::SETTINGS_ANNOTATION,
     problem::Reason,
     specs::{Texts, ingress::Ingress},
@@ -103,7 +104,7 @@ impl<'a> Annotations<'a> {
     }
 
     /// Warns about the annotations that were never read. Returns `Err` if one of them may restrict access.
-    pub(super) fn check_rest(&self, cx: &Context<'_>) -> Result<(), String> {
+    pub(super) fn check_rest(&self, cx: &Context<'_>) -> Result<(), AnnotationError> {
         let asked = self.asked.borrow();
         for (domain, name, value) in self.of_any_nginx() {
             let is_needless = NEEDLESS.iter().any(|it| *it == name || it.ends_with('-') && name.starts_with(it));
@@ -114,7 +115,7 @@ impl<'a> Annotations<'a> {
                 || name == "modsecurity-snippet" && value.trim_end_matches(';').eq_ignore_ascii_case("SecRuleEngine Off");
             let admits_all = name.ends_with("list-source-range") && !name.starts_with("deny") && value == "0.0.0.0/0";
             if restricts(name) && !admits_all && !(is_handled || is_needless || is_off) {
-                return Err(format!("the annotation `{domain}/{name}` may restrict access, and shoal does not know it"));
+                return Err(AnnotationError::UnknownRestriction { domain: domain.into(), name: name.into() });
             }
             if !(is_handled || is_needless || is_off) {
                 cx.note(Reason::NoEffect, format!("the annotation `{domain}/{name}` has no effect"));
@@ -129,9 +130,13 @@ fn restricts(name: &str) -> bool {
 }
 
 /// Parses a reference to a Secret, `NAME` or `NAMESPACE/NAME`. A namespace other than that of the Ingress is an error.
-pub(super) fn own_secret(ingress: &ObjectKey, annotation: &str, written: &str) -> Result<ObjectKey, String> {
+pub(super) fn own_secret(ingress: &ObjectKey, annotation: &str, written: &str) -> Result<ObjectKey, AnnotationError> {
     match written.split_once('/').unwrap_or((&ingress.namespace, written)) {
         (namespace, name) if *namespace == *ingress.namespace => Ok(ObjectKey::new(ObjectKind::Secret, namespace, name)),
-        _ => Err(format!("`{annotation}` names the Secret `{written}` of another namespace; copy it to `{}`", ingress.namespace)),
+        _ => Err(AnnotationError::ForeignSecret {
+            annotation: annotation.into(),
+            written: written.into(),
+            namespace: ingress.namespace.clone(),
+        }),
     }
 }

@@ -18,7 +18,7 @@ use crate::{
         ObjectKey,
         backends::ServiceVariant,
         context::Context,
-        object::SETTINGS_ANNOTATION,
+        error::AnnotationError,
         part::PartDraft,
         problem::Reason,
         settings::Settings,
@@ -59,13 +59,9 @@ impl Behaviour {
         annotations: &Annotations<'_>,
         settings: &IngressSettings,
         cx: &Context<'_>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, AnnotationError> {
         if annotations.is_on("ssl-passthrough") {
-            return Err(
-                "`ssl-passthrough` is not supported: shoal ends TLS itself, and the pods may rely on seeing the caller's. If they do not, \
-                        take it away and keep `backend-protocol: HTTPS`"
-                    .into(),
-            );
+            return Err(AnnotationError::SslPassthrough);
         }
         let named = annotations.settings();
         let redirects = [("temporal-redirect", "temporal-redirect-code", 302), ("permanent-redirect", "permanent-redirect-code", 301)];
@@ -126,14 +122,14 @@ impl Behaviour {
         annotations: &Annotations<'_>,
         settings: &IngressSettings,
         cx: &Context<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), AnnotationError> {
         let variant = &mut self.variant;
         (variant.is_tls, variant.is_h2) = match annotations.get("backend-protocol").map(str::to_ascii_uppercase).as_deref() {
             None | Some("HTTP" | "AUTO_HTTP") => return Ok(()),
             Some("HTTPS") => (true, false),
             Some("GRPC") => (false, true),
             Some("GRPCS") => (true, true),
-            Some(other) => return Err(format!("`backend-protocol` is {other}, and shoal speaks HTTP, HTTPS, GRPC and GRPCS")),
+            Some(other) => return Err(AnnotationError::BackendProtocol { protocol: other.into() }),
         };
         if !variant.is_tls {
             return Ok(());
@@ -154,14 +150,10 @@ impl Behaviour {
                 variant.keys.set("tls.ca", cx.authorities(std::slice::from_ref(&secret), &mut self.files)?.display().to_string());
                 variant.label = format!("verified by {secret}");
             }
-            (Some("on"), ..) => return Err("`proxy-ssl-verify` needs `proxy-ssl-secret` and `proxy-ssl-name`".into()),
+            (Some("on"), ..) => return Err(AnnotationError::IncompleteVerification),
             _ if settings.unverified_tls => variant.check = Some(CertificateCheck::Unverified),
             _ => {
-                return Err(
-                    "the certificates of the pods would not be verified; add `proxy-ssl-verify`, `proxy-ssl-secret` and `proxy-ssl-name`, \
-                            or set `ingressController.unverifiedTls` of the chart (`unverified_tls` in [kubernetes.ingress])"
-                        .into(),
-                );
+                return Err(AnnotationError::UnverifiedTls);
             }
         }
         Ok(())
@@ -341,7 +333,7 @@ impl Behaviour {
         table: &mut Table,
         part: &mut PartDraft,
         cx: &Context<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), AnnotationError> {
         let Placement { found, name, .. } = placement;
         table.overlay(&self.keys);
         table.overlay(&self.keys_with(&path.variables(ingress), &found.captures, cx));
@@ -349,7 +341,7 @@ impl Behaviour {
         // The rules of a host that is converted as a whole have it already.
         let is_rewritten = name.facts.converted.is_none() && !path.is_challenge();
         if let Some(target) = self.rewrite.as_ref().filter(|target| is_rewritten && **target != path.path) {
-            let template = found.template(target).map_err(|why| format!("`rewrite-target`: {why}"))?;
+            let template = found.template(target)?;
             let mut keys = Table::default();
             if template.starts_with("http://") || template.starts_with("https://") {
                 keys.set(
@@ -357,7 +349,7 @@ impl Behaviour {
                     json!({ "to": template, "status": 302, "query": if template.contains('?') { "drop" } else { "keep" } }),
                 );
             } else if template.contains('?') {
-                return Err(format!("`rewrite-target` has a query; write that as `request.query.set` into `{SETTINGS_ANNOTATION}`"));
+                return Err(AnnotationError::RewriteQuery);
             } else {
                 keys.set("request.path", if template.starts_with('/') { template } else { format!("/{template}") });
             }
@@ -367,7 +359,7 @@ impl Behaviour {
         let mut access = self.access.keys((ingress, path), name.name, part, cx)?;
         let mut of_snippets = placement.rule.map(snippets::keys_of).unwrap_or_default();
         if let Some(key) = ["allow", "deny"].into_iter().find(|key| access.has(key) && of_snippets.has(key)) {
-            return Err(format!("both an annotation and a snippet have networks to {key}; keep one of them"));
+            return Err(AnnotationError::SnippetConflict { key });
         }
         if self.access.is_any_enough && ["allow", "deny", "respond"].into_iter().any(|key| of_snippets.has(key)) {
             cx.note(Reason::Differs, "`satisfy: any` does not cover `allow` and `deny` of a snippet; use `allowlist-source-range`");
@@ -379,7 +371,7 @@ impl Behaviour {
         table.overlay(&of_snippets);
         let of_both = ["auth", "allow", "deny", "limit"].into_iter().find(|key| access.has(key) && self.settings.keys.has(key));
         if let Some(key) = of_both {
-            return Err(format!("both the annotations and `{SETTINGS_ANNOTATION}` say `{key}`; keep one of them"));
+            return Err(AnnotationError::SettingsConflict { key });
         }
         table.overlay(&access);
         table.overlay(&self.settings.keys);

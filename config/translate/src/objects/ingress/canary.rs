@@ -8,6 +8,7 @@ use crate::{
         ObjectKey,
         backends::{Backend, ServiceVariant},
         context::Context,
+        error::IngressError,
         object::Body,
         part::{PartDraft, RouteDraft},
         problem::Reason,
@@ -47,7 +48,7 @@ impl Canary {
         canary.backend.has_pods(cx).then_some(canary)
     }
 
-    fn read(key: &ObjectKey, ingress: &Ingress, path: &IngressPath, cx: &Context<'_>) -> Result<Self, String> {
+    fn read(key: &ObjectKey, ingress: &Ingress, path: &IngressPath, cx: &Context<'_>) -> Result<Self, IngressError> {
         let annotations = Annotations::of(ingress);
         let mut choices = Vec::new();
         if let Some(header) = annotations.get("canary-by-header").map(str::to_ascii_lowercase) {
@@ -119,7 +120,7 @@ pub(super) fn report(key: &ObjectKey, ingress: &Ingress, cx: &Context<'_>) {
                 table.set_in("headers", &header, condition);
                 part.routes.push(RouteDraft { table, ..RouteDraft::default() });
             }
-            part.build(key, cx).map_err(|why| why.to_string())
+            part.build(key, cx).map_err(IngressError::Part)
         };
         if let Err(why) = Canary::read(key, ingress, &path, cx).and_then(try_alone) {
             cx.note(Reason::Closed, format!("this canary gets no requests: {why}"));

@@ -39,6 +39,6 @@ pub(super) fn add(ingress: &ObjectKey, host: &str, entries: &[IngressTls], outco
             }
             outcome.certificates.push(HostCertificate { host: host_pattern(host), files, has_host });
         }
-        Err(why) => cx.note(Reason::NoCertificate, why),
+        Err(why) => cx.note(Reason::NoCertificate, why.to_string()),
     }
 }

@@ -6,6 +6,7 @@ use crate::{
     objects::{
         ObjectKey,
         context::Context,
+        error::AnnotationError,
         problem::Reason,
         settings::check_url,
         table::{Origin, Table},
@@ -24,7 +25,7 @@ pub(super) struct External {
 }
 
 impl External {
-    pub(super) fn read(annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<Option<Self>, String> {
+    pub(super) fn read(annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<Option<Self>, AnnotationError> {
         let parameter = annotations.get("auth-signin-redirect-param").unwrap_or("rd");
         let login = annotations.get("auth-signin").map(|login| (login.into(), parameter.into()));
         // shoal passes on the cookies of the service anyway.
@@ -36,7 +37,7 @@ impl External {
         }
         let Some(url) = annotations.get("auth-url") else { return Ok(None) };
         if method.is_some_and(|method| method != "GET") {
-            return Err("`auth-method` is not supported: shoal asks by GET".into());
+            return Err(AnnotationError::AuthMethod);
         }
         Ok(Some(Self { url: url.into(), login, headers: headers.map(String::from).collect(), snippet }))
     }
@@ -50,25 +51,32 @@ impl External {
     }
 
     /// Returns the TOML table of the external authentication provider (`auth-url`) for the paths of one Ingress host.
-    pub(super) fn table(&self, ingress: &ObjectKey, host: &str, variables: &LocationVariables, cx: &Context<'_>) -> Result<Table, String> {
+    pub(super) fn table(
+        &self,
+        ingress: &ObjectKey,
+        host: &str,
+        variables: &LocationVariables,
+        cx: &Context<'_>,
+    ) -> Result<Table, AnnotationError> {
         let is_one_host = !host.is_empty() && !host.starts_with('*');
         let filled = |annotation: &str, resolved: String| {
             let text = if is_one_host { resolved.replace("$(http_host)", host).replace("$(host)", host) } else { resolved };
             match text.split_once("$(").and_then(|(_, rest)| rest.split(')').next()) {
-                Some(name) => Err(format!("`{annotation}` has `${name}`, which shoal cannot fill in there")),
+                Some(name) => Err(AnnotationError::UnknownVariable { annotation: annotation.into(), name: name.into() }),
                 None => Ok(text),
             }
         };
         let url = filled("auth-url", variables.resolve(&self.url))?;
-        check_url(&url, ingress, cx).map_err(|why| format!("`auth-url`: {why}"))?;
-        for (name, value) in self.snippet.as_ref().map(|text| auth_headers(text, variables)).transpose()?.unwrap_or_default() {
+        check_url(&url, ingress, cx).map_err(AnnotationError::AuthUrl)?;
+        let headers = self.snippet.as_ref().map(|text| auth_headers(text, variables)).transpose();
+        for (name, value) in headers.map_err(|why| AnnotationError::AuthSnippet { why })?.unwrap_or_default() {
             if FOR_REDIRECTS.contains(&&*name) {
                 cx.note(
                     Reason::Differs,
                     format!("`auth-snippet`: the service gets `X-Original-URL` and `X-Forwarded-*` in place of `{name}`"),
                 );
             } else if !is_sent_to_auth(&name, &value) {
-                return Err(format!("`auth-snippet` may change what the service decides: shoal cannot send it such a `{name}`"));
+                return Err(AnnotationError::AuthHeader { name });
             }
         }
         let mut table = Table::default()

@@ -12,13 +12,15 @@ use crate::{
     convert::nginx::ingress::SnippetRule,
     objects::{
         challenges,
-        part::{BuiltPart, PartDraft, PartError, RouteDraft, closed},
+        error::{IngressError, PartError},
+        part::{BuiltPart, PartDraft, RouteDraft, closed},
         problem::Reason,
         table::{Origin, Table},
     },
 };
 use config::shared_definitions::SharedDefinitions;
 use serde_json::json;
+use std::sync::Arc;
 
 /// The maximum number of attempts to build the configuration for an Ingress path. Each drops one more annotation that has an error and
 /// restricts no caller.
@@ -57,15 +59,15 @@ impl IngressTranslation<'_, '_> {
         self.outcome.parts.extend(parts);
     }
 
-    fn build(&self, placement: &Placement<'_>) -> Result<BuiltPart, PartError> {
+    fn build(&self, placement: &Placement<'_>) -> Result<BuiltPart, IngressError> {
         let Placement { id, name, found, rule, .. } = placement;
         if let Some(why) = rule.and_then(|rule| rule.closed.as_ref()) {
-            return Err(format!("a snippet may restrict access, and is not understood: {why}").into());
+            return Err(IngressError::RestrictingSnippet { why: why.clone() });
         }
         let is_binding =
             |other: &&_| *other != self.key && (name.facts.first.as_ref() == Some(other) || other.namespace == self.key.namespace);
         if let Some(other) = name.facts.closers.iter().find(|other: &&crate::objects::ObjectKey| is_binding(other)) {
-            return Err(format!("{other} asks for a protection of the whole host that shoal does not have").into());
+            return Err(IngressError::HostProtection { ingress: other.clone() });
         }
         if let Some(why) = &found.problem {
             return Err(why.clone().into());
@@ -78,9 +80,9 @@ impl IngressTranslation<'_, '_> {
             let mut route = self.route_with_defaults(placement, shared, true);
             route.table.overlay(&rule.map(snippets::keys_of).unwrap_or_default());
             part.routes.push(route);
-            return self.build_leniently(&mut part);
+            return Ok(self.build_leniently(&mut part)?);
         };
-        let behaviour = self.behaviour.as_ref().map_err(String::clone)?;
+        let behaviour = self.behaviour.as_ref().map_err(Arc::clone)?;
         self.add_redirects(placement, path, behaviour, &mut part);
         let mut route = self.route_with_defaults(placement, shared, path.is_challenge());
         route.extras.has_one_label_origins = behaviour.has_cors_of_nginx();
@@ -90,11 +92,11 @@ impl IngressTranslation<'_, '_> {
         if !behaviour.variant.is_h2 && !shared.has_default("buffer_uploads") && !shared.is_locked("buffer_uploads") {
             route.table.set("buffer_uploads", true);
         }
-        behaviour.apply((self.key, path), placement, &mut route.table, &mut part, self.cx)?;
+        behaviour.apply((self.key, path), placement, &mut route.table, &mut part, self.cx).map_err(Arc::new)?;
         if route.table.has("redirect") || route.table.has("respond") {
             route.table.take(&["transparent", "deadlines", "buffer_uploads", "retry"]);
             part.routes.push(route);
-            return self.build_leniently(&mut part);
+            return Ok(self.build_leniently(&mut part)?);
         }
         let backend = find_backend(self.key, &path.backend, self.cx)?;
         route.table.set("service", backend.define(&behaviour.variant, &mut part));
@@ -105,21 +107,19 @@ impl IngressTranslation<'_, '_> {
             canary.add_to(&mut divided, &behaviour.variant, (self.key, id));
             match self.build_leniently(&mut divided) {
                 Ok(built) => return Ok(built),
-                Err(why) if why.origin.is_none() => {
-                    self.cx.note(Reason::NoEffect, format!("the canary {} gets no requests: {why}", canary.key))
-                }
-                Err(_) => {}
+                Err(PartError::Invalid { origin: Some(_), .. }) => {}
+                Err(why) => self.cx.note(Reason::NoEffect, format!("the canary {} gets no requests: {why}", canary.key)),
             }
         }
-        self.build_leniently(&mut part)
+        Ok(self.build_leniently(&mut part)?)
     }
 
     /// Builds the configuration for an Ingress path, dropping the annotations that have an error and do not restrict access.
     fn build_leniently(&self, part: &mut PartDraft) -> Result<BuiltPart, PartError> {
         for _ in 1..ATTEMPTS_MAX {
             match part.build(self.key, self.cx) {
-                Err(PartError { origin: Some(origin @ Origin::Optional(_)), message }) => {
-                    self.cx.note(Reason::NoEffect, format!("{origin} has no effect: {message}"));
+                Err(PartError::Invalid { origin: Some(origin @ Origin::Optional(_)), source }) => {
+                    self.cx.note(Reason::NoEffect, format!("{origin} has no effect: {source}"));
                     let services = part.services.values_mut().map(|service| &mut service.table);
                     for table in part.routes.iter_mut().map(|route| &mut route.table).chain(services) {
                         table.entries.retain(|entry| entry.origin.as_ref() != Some(&origin));

@@ -11,6 +11,7 @@ use crate::{
     objects::{
         ObjectKey, challenges,
         context::Context,
+        error::{AnnotationError, MatchError},
         problem::Reason,
         routes::matches::literal_path,
         specs::ingress::{Ingress, IngressBackend, PathType},
@@ -101,7 +102,7 @@ pub(super) struct PathMatch {
     /// The names of the route's path captures, by group number in the Ingress path's regular expression.
     pub(super) captures: BTreeMap<String, String>,
     /// Why the path cannot be matched exactly. If set, `keys` match more requests than the path would, and may only be used to refuse them.
-    pub(super) problem: Option<String>,
+    pub(super) problem: Option<MatchError>,
 }
 
 impl PathMatch {
@@ -135,8 +136,7 @@ impl PathMatch {
             };
             keys.set("path_regex", regex);
             found.captures = expression.captures;
-            found.problem =
-                (!is_exact).then(|| format!("the path `{path}` is not a valid regular expression, or has a lookahead or lookbehind"));
+            found.problem = (!is_exact).then(|| MatchError::Regex { path: path.into() });
         } else if *kind == PathType::Exact {
             keys.set("match", format!("{host}{whole}"));
         } else if let Some(folder) = whole.strip_suffix('/') {
@@ -181,12 +181,12 @@ impl PathMatch {
     }
 
     /// Replaces `$1` to `$9` in a rewrite target with placeholders for the corresponding path captures.
-    pub(super) fn template(&self, target: &str) -> Result<String, String> {
+    pub(super) fn template(&self, target: &str) -> Result<String, AnnotationError> {
         let mut pieces = target.split('$');
         let mut template = literal_braces(pieces.next().unwrap_or_default());
         for piece in pieces {
             let number = piece.get(..1).filter(|first| first.as_bytes()[0].is_ascii_digit());
-            let number = number.ok_or_else(|| format!("`{target}` has a variable other than `$1` to `$9`"))?;
+            let number = number.ok_or_else(|| AnnotationError::RewriteVariable { target: target.into() })?;
             template.extend(self.captures.get(number).map(|name| format!("{{{name}}}")));
             template += &literal_braces(&piece[1..]);
         }

@@ -8,7 +8,9 @@ use super::{annotations::Annotations, paths::IngressPath};
 use crate::{
     convert::nginx::ingress::{IngressLocation, IngressServer, Snippet, SnippetRule},
     objects::{
-        ObjectKey, fingerprint,
+        ObjectKey,
+        error::MatchError,
+        fingerprint,
         specs::ingress::{Ingress, PathType},
         table::{Entry, Origin, Table},
     },
@@ -32,7 +34,7 @@ pub(super) struct ConvertedHost {
     pub(super) paths: Vec<(ObjectKey, usize)>,
     /// The routing rules converted from nginx snippets, for the Ingress host and then for each alias. An error says why all paths refuse
     /// requests.
-    pub(super) lists: Vec<Result<Vec<RuleList>, String>>,
+    pub(super) lists: Vec<Result<Vec<RuleList>, MatchError>>,
 }
 
 impl std::hash::Hash for ConvertedHost {
@@ -74,7 +76,7 @@ impl ServerSnippets {
         first: &ObjectKey,
         ingress: (&ObjectKey, &Ingress),
         (path, name): (&IngressPath, &str),
-    ) -> Option<Result<Vec<RuleList>, String>> {
+    ) -> Option<Result<Vec<RuleList>, MatchError>> {
         let server = IngressServer { snippets: self.of(&first.namespace), locations: vec![self.location(first, ingress, path)] };
         let has_any = !server.snippets.is_empty() || !server.locations[0].snippets.is_empty();
         has_any.then(|| lists(&server, name))
@@ -95,11 +97,14 @@ pub(super) fn depend_on_path(annotations: &Annotations<'_>) -> bool {
     texts.any(has_step) || lists(&server, "any.invalid").is_ok_and(|lists| lists.iter().any(has_captures))
 }
 
-fn lists(server: &IngressServer, name: &str) -> Result<Vec<RuleList>, String> {
+fn lists(server: &IngressServer, name: &str) -> Result<Vec<RuleList>, MatchError> {
     let is_known = !name.is_empty() && !name.starts_with('*');
     let host = is_known.then_some(name);
     let schemes: &[Option<bool>] = if server.has_condition_on(&["scheme", "$https"]) { &[Some(false), Some(true)] } else { &[None] };
-    schemes.iter().map(|is_tls| Ok(RuleList { is_tls: *is_tls, rules: server.rules(host, *is_tls)? })).collect()
+    schemes
+        .iter()
+        .map(|is_tls| Ok(RuleList { is_tls: *is_tls, rules: server.rules(host, *is_tls).map_err(|why| MatchError::Snippet { why })? }))
+        .collect()
 }
 
 /// The inputs from which the nginx snippets of an Ingress host are converted.

@@ -7,6 +7,7 @@ use super::{
 use crate::{
     convert::toml_text::duration,
     objects::{
+        error::RuleError,
         part::RouteDraft,
         specs::route::{Cors, HeaderModifier, PathModifier, Redirect, Timeouts},
         table::Table,
@@ -50,11 +51,11 @@ pub(super) fn redirect(filter: &Redirect, place: &Place<'_>, route: &mut RouteDr
 }
 
 /// Returns the path template of an HTTPRoute's redirect or rewrite filter, for one match of its rule.
-pub(super) fn new_path(modifier: &PathModifier, of: &Match) -> Result<String, String> {
+pub(super) fn new_path(modifier: &PathModifier, of: &Match) -> Result<String, RuleError> {
     match (&*modifier.r#type, &of.prefix) {
         ("ReplaceFullPath", _) => Ok(literal_path(&modifier.replace_full_path)),
         ("ReplacePrefixMatch", Some(_)) => Ok(format!("{}/{{{REST}}}", literal_path(&modifier.replace_prefix_match).trim_end_matches('/'))),
-        (other, _) => Err(format!("`{other}` cannot change the path of this match; ReplacePrefixMatch needs a PathPrefix")),
+        (other, _) => Err(RuleError::PathModifier { modifier: other.into() }),
     }
 }
 
@@ -84,8 +85,8 @@ pub(super) fn cors(filter: &Cors, route: &mut RouteDraft) {
 }
 
 /// Converts the timeouts of a rule into `deadlines`. `backendRequest` limits each attempt until its response begins.
-pub(super) fn timeouts(written: &Timeouts, table: &mut Table) -> Result<(), String> {
-    let read = |text: &String| milliseconds(text).ok_or_else(|| format!("`{text}` is not a duration"));
+pub(super) fn timeouts(written: &Timeouts, table: &mut Table) -> Result<(), RuleError> {
+    let read = |text: &String| milliseconds(text).ok_or_else(|| RuleError::InvalidDuration { written: text.clone() });
     let request = written.request.as_ref().map(read).transpose()?;
     let attempt = written.backend_request.as_ref().map(read).transpose()?;
     if let Some(total) = request.filter(|total| *total > 0) {

@@ -9,7 +9,8 @@ use crate::objects::{
     ObjectKey, ObjectKind,
     backends::{Backend, ServiceVariant},
     context::Context,
-    part::{BuiltPart, PartDraft, PartError, RouteDraft, closed},
+    error::{BackendError, PartError, RuleError, SettingsError},
+    part::{BuiltPart, PartDraft, RouteDraft, closed},
     problem::{Problem, Reason},
     settings::Settings,
     specs::{
@@ -38,14 +39,20 @@ pub(super) struct RuleTranslation<'a, 'c> {
 /// Why a rule of a Gateway API route cannot be served, so that its requests get 500.
 enum Closure {
     /// The rule is valid, but has no backend that requests can be sent to.
-    NoBackend(String),
+    NoBackend(BackendError),
     Unresolved(Problem),
-    Invalid(String),
+    Invalid(RuleError),
 }
 
-impl From<String> for Closure {
-    fn from(why: String) -> Self {
+impl From<RuleError> for Closure {
+    fn from(why: RuleError) -> Self {
         Self::Invalid(why)
+    }
+}
+
+impl From<SettingsError> for Closure {
+    fn from(why: SettingsError) -> Self {
+        Self::Unresolved(Problem::new(Reason::InvalidSettings, why.to_string()))
     }
 }
 
@@ -94,10 +101,10 @@ impl RuleTranslation<'_, '_> {
     fn build(&self, part: &PartDraft) -> Result<Vec<BuiltPart>, Closure> {
         match part.build(self.route, self.cx) {
             Ok(built) => Ok(vec![built]),
-            Err(why @ PartError { origin: Some(Origin::Settings(_)), .. }) => {
+            Err(why @ PartError::Invalid { origin: Some(Origin::Settings(_)), .. }) => {
                 Err(Closure::Unresolved(Problem::new(Reason::InvalidSettings, why.to_string())))
             }
-            Err(why) => Err(Closure::Invalid(why.to_string())),
+            Err(why) => Err(Closure::Invalid(why.into())),
         }
     }
 
@@ -124,9 +131,9 @@ impl RuleTranslation<'_, '_> {
     /// could be translated.
     fn close(&mut self, closure: Closure, routes: &[RouteDraft], intended: PartDraft) -> Vec<BuiltPart> {
         let why = match closure {
-            Closure::NoBackend(why) => why,
-            Closure::Unresolved(problem) => self.unresolved(problem),
-            Closure::Invalid(why) => self.problems.invalid.entry(self.position).or_insert(why).clone(),
+            Closure::NoBackend(why) => why.to_string(),
+            Closure::Unresolved(problem) => self.unresolved(problem).message,
+            Closure::Invalid(why) => self.problems.invalid.entry(self.position).or_insert_with(|| why.to_string()).clone(),
         };
         let mut parts = Vec::new();
         let mut unreadable = Vec::new();
@@ -134,7 +141,7 @@ impl RuleTranslation<'_, '_> {
             let (closed, dropped) = closed(std::slice::from_ref(route), &why, self.route, self.cx);
             parts.extend(closed);
             if let Some(why) = dropped {
-                self.problems.invalid.insert(self.position, why);
+                self.problems.invalid.insert(self.position, why.to_string());
                 unreadable.push(route.clone());
             }
         }
@@ -147,11 +154,10 @@ impl RuleTranslation<'_, '_> {
         parts
     }
 
-    /// Records an unresolved reference unless one is recorded already, and returns the problem's message.
-    fn unresolved(&mut self, problem: Problem) -> String {
-        let message = problem.message.clone();
-        self.problems.unresolved.get_or_insert(problem);
-        message
+    /// Records an unresolved reference unless one is recorded already, and returns the problem.
+    fn unresolved(&mut self, problem: Problem) -> Problem {
+        self.problems.unresolved.get_or_insert_with(|| problem.clone());
+        problem
     }
 
     /// Translates everything in a Gateway API rule except its matches into an unchecked shoal route.
@@ -162,9 +168,11 @@ impl RuleTranslation<'_, '_> {
         // First, so that the status says what is wrong with them whatever else is.
         let shares: Vec<_> = backends.iter().map(|backend| self.service(backend, part)).collect();
         let gateway = self.place.gateway;
-        let named = gateway.settings.clone().map_err(|why| Closure::NoBackend(format!("{}: {why}", gateway.key)))?;
-        let invalid = |why| Closure::Unresolved(Problem::new(Reason::InvalidSettings, why));
-        let settings = named.map(|name| Settings::read(&gateway.key, &name, self.cx)).transpose().map_err(invalid)?.unwrap_or_default();
+        let named = gateway
+            .settings
+            .clone()
+            .map_err(|source| Closure::NoBackend(BackendError::GatewaySettings { gateway: gateway.key.clone(), source }))?;
+        let settings = named.map(|name| Settings::read(&gateway.key, &name, self.cx)).transpose()?.unwrap_or_default();
         let settings = if matches::is_for_challenges(self.rule) { settings.without_login() } else { settings };
         let mut own = Settings::default();
         let mut mirrors = Vec::new();
@@ -183,10 +191,9 @@ impl RuleTranslation<'_, '_> {
                 }
                 "CORS" => filters::cors(&filter.cors, &mut route),
                 "RequestMirror" => mirrors.extend(self.mirror(&filter.request_mirror, part)),
-                "ExtensionRef" => own = own.beside(self.settings(&filter.extension_ref)?).map_err(invalid)?,
-                other => {
-                    return Err(format!("the filter {other} is not supported{}", if is_of_backend { " on a backend" } else { "" }).into());
-                }
+                "ExtensionRef" => own = own.beside(self.settings(&filter.extension_ref)?)?,
+                other if is_of_backend => return Err(RuleError::FilterOnBackend { filter: other.into() }.into()),
+                other => return Err(RuleError::UnsupportedFilter { filter: other.into() }.into()),
             }
         }
         for (key, _) in
@@ -207,7 +214,7 @@ impl RuleTranslation<'_, '_> {
         // The route's own filters come before the defaults of its Gateway.
         let mut keys = route.table.take(&["cors", "deadlines", "request", "response"]);
         keys.overlay(&own.keys);
-        route.table.overlay(&settings.as_defaults_for(&keys).map_err(invalid)?);
+        route.table.overlay(&settings.as_defaults_for(&keys)?);
         Ok(route)
     }
 
@@ -216,30 +223,30 @@ impl RuleTranslation<'_, '_> {
             .cx
             .reference(self.route, &reference.local(), &[ObjectKind::ConfigMap], Reason::InvalidKind)
             .map_err(Closure::Unresolved)?;
-        Settings::read(self.route, &map.name, self.cx).map_err(|why| Closure::Unresolved(Problem::new(Reason::InvalidSettings, why)))
+        Ok(Settings::read(self.route, &map.name, self.cx)?)
     }
 
     /// Returns the name of the shoal service for a Gateway API `backendRef`, or why nothing is sent there.
-    fn service(&mut self, reference: &BackendRef, part: &mut PartDraft) -> Result<String, String> {
+    fn service(&mut self, reference: &BackendRef, part: &mut PartDraft) -> Result<String, BackendError> {
         let service = self.cx.reference(self.route, &reference.reference(), &[ObjectKind::Service], Reason::InvalidKind);
         let backend = service
             .and_then(|service| Backend::find(service, reference.port.map(Port::Number), self.cx))
-            .map_err(|it| self.unresolved(it))?;
+            .map_err(|it| BackendError::Unresolved(self.unresolved(it)))?;
         let mut variant =
             ServiceVariant { is_h2: backend.speaks_h2 || self.route.kind == ObjectKind::GrpcRoute, ..ServiceVariant::default() };
         let gateway = self.place.gateway;
         let with_tls = tls_policy::apply((&backend, &gateway.key), &mut variant, &mut part.files, &mut self.outcome.policies, self.cx)
             .and_then(|()| {
-                let secret = if variant.is_tls { gateway.client_certificate.clone().map_err(|problem| problem.message)? } else { None };
+                let secret = if variant.is_tls { gateway.client_certificate.clone().map_err(BackendError::Unresolved)? } else { None };
                 if let Some(secret) = secret {
-                    let files = self.cx.certificate(&secret, &mut part.files)?;
+                    let files = self.cx.certificate(&secret, &mut part.files).map_err(BackendError::ClientCertificate)?;
                     variant.keys.set("tls.cert", files.cert.display().to_string());
                     variant.keys.set("tls.key", files.key.display().to_string());
                     variant.label = secret.to_string();
                 }
                 Ok(())
             });
-        with_tls.inspect_err(|why| self.cx.note(Reason::InvalidBackendTLS, why.clone()))?;
+        with_tls.inspect_err(|why| self.cx.note(Reason::InvalidBackendTLS, why.to_string()))?;
         Ok(backend.define(&variant, part))
     }
 
@@ -255,7 +262,7 @@ impl RuleTranslation<'_, '_> {
 /// Writes the services and mirrors of a rule into `route`. Requests that fall to an invalid backend's weight get 500.
 fn forward(
     backends: &[BackendRef],
-    services: Vec<Result<String, String>>,
+    services: Vec<Result<String, BackendError>>,
     mut mirrors: Vec<Value>,
     route: &mut RouteDraft,
 ) -> Result<(), Closure> {
@@ -266,7 +273,7 @@ fn forward(
         let mut share = ShareDraft { weight, service: service.map_err(|invalid| why = Some(invalid)).ok(), ..ShareDraft::default() };
         for filter in &backend.filters {
             if filter.r#type != "RequestHeaderModifier" && backends.len() > 1 {
-                return Err(format!("the filter {} is not supported on one of several backends", filter.r#type).into());
+                return Err(RuleError::FilterOnSplit { filter: filter.r#type.clone() }.into());
             }
             let modifier = &filter.request_header_modifier;
             let pair = |header: &NamedValue| (header.name.clone(), header.value.clone());
@@ -284,7 +291,7 @@ fn forward(
         }
     }
     match split[..] {
-        [] => return Err(Closure::NoBackend(why.unwrap_or_else(|| "the rule has no backend with a weight".into()))),
+        [] => return Err(Closure::NoBackend(why.unwrap_or(BackendError::NoWeight))),
         [(only, _)] => {
             route.table.set("service", only.as_str());
             mirrors.retain(|mirror| mirror["service"] != **only);

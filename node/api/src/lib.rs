@@ -83,6 +83,9 @@ pub struct ErrorReply {
     pub request_id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u64>,
+    /// With E9058: whether the trial has failed because of refusals that were not predicted, and that the operator can accept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unexpected_refusals: Option<bool>,
     /// The errors and warnings of a draft configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<DraftProblem>,

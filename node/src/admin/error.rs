@@ -225,7 +225,7 @@ impl AdminError {
             Self::Change(ChangeError::Opens(_)) => (StatusCode::CONFLICT, "E9055"),
             Self::Change(ChangeError::Confined(_)) => (StatusCode::FORBIDDEN, "E9056"),
             Self::Change(ChangeError::Concurrent(_)) => (StatusCode::CONFLICT, "E9057"),
-            Self::Change(ChangeError::TakenBack(_)) => (StatusCode::CONFLICT, "E9058"),
+            Self::Change(ChangeError::TakenBack(_) | ChangeError::UnexpectedRefusals(_)) => (StatusCode::CONFLICT, "E9058"),
             Self::Change(ChangeError::Members(_)) => (StatusCode::CONFLICT, "E9059"),
             Self::NoDocument { .. } => (StatusCode::NOT_FOUND, "E9060"),
             Self::Owned { .. } => (StatusCode::CONFLICT, "E9061"),
@@ -286,7 +286,7 @@ impl AdminError {
             Self::Change(ChangeError::Opens(_)) => "the change opens a protected route",
             Self::Change(ChangeError::Confined(_)) => "the token is confined to other documents",
             Self::Change(ChangeError::Concurrent(_)) => "somebody else changes the document",
-            Self::Change(ChangeError::TakenBack(_)) => "the change was tried and taken back",
+            Self::Change(ChangeError::TakenBack(_) | ChangeError::UnexpectedRefusals(_)) => "the change was tried and taken back",
             Self::Change(ChangeError::Members(_)) => "not all members can serve the change",
             Self::NoDocument { .. } => "there is no such document or revision",
             Self::Keyring(_) => "the keyring cannot be changed now",
@@ -392,6 +392,11 @@ impl AdminError {
         if let Self::Change(ChangeError::Invalid(problems) | ChangeError::InUse(problems)) = self {
             let document: ErrorReply = serde_json::from_slice(response.body()).expect("a problem document is JSON");
             *response.body_mut() = super::pages::json_body(&ErrorReply { problems: draft_problems(problems), ..document });
+        }
+        if let Self::Change(error @ (ChangeError::TakenBack(_) | ChangeError::UnexpectedRefusals(_))) = self {
+            let document: ErrorReply = serde_json::from_slice(response.body()).expect("a problem document is JSON");
+            let unexpected_refusals = Some(matches!(error, ChangeError::UnexpectedRefusals(_)));
+            *response.body_mut() = super::pages::json_body(&ErrorReply { unexpected_refusals, ..document });
         }
         *response.status_mut() = status;
         let headers = response.headers_mut();

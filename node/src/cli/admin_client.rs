@@ -79,6 +79,10 @@ impl<T> std::ops::Deref for Received<T> {
 pub(super) enum SendFailure {
     /// Nothing listens at the address, so no node runs there.
     ConnectionRefused(CliError),
+    /// The node's release does not have the API path (E9008).
+    UnknownPath(CliError),
+    /// The node has refused a parameter of the request (E9011), and has done nothing.
+    InvalidParameter(CliError),
     Other(CliError),
 }
 
@@ -91,7 +95,10 @@ impl From<CliError> for SendFailure {
 impl From<SendFailure> for CliError {
     fn from(failure: SendFailure) -> Self {
         match failure {
-            SendFailure::ConnectionRefused(error) | SendFailure::Other(error) => error,
+            SendFailure::ConnectionRefused(error)
+            | SendFailure::UnknownPath(error)
+            | SendFailure::InvalidParameter(error)
+            | SendFailure::Other(error) => error,
         }
     }
 }
@@ -134,6 +141,13 @@ impl AdminClient {
         surroundings: &CliContext,
     ) -> Result<Received<T>, CliError> {
         self.node.received(self.send(method, path, Some(&serde_json::json!(body)), surroundings)?)
+    }
+
+    /// Sends a POST, for a command that acts differently if the node's release does not understand it.
+    pub(super) fn try_post(&self, path: &str, body: &Value, surroundings: &CliContext) -> Result<Value, SendFailure> {
+        let answer =
+            self.node.exchange(self.authorization(surroundings), Request::post(path), Some(body), RESPONSE_TIMEOUT, surroundings)?;
+        self.read_reply(&answer, surroundings)
     }
 
     pub(super) fn remove<T: DeserializeOwned>(&self, path: &str, surroundings: &CliContext) -> Result<Received<T>, CliError> {
@@ -224,7 +238,7 @@ impl AdminClient {
         json: Option<&Value>,
         surroundings: &CliContext,
         terminal: &mut Terminal<'_>,
-    ) -> Result<Value, CliError> {
+    ) -> Result<Value, SendFailure> {
         let may_change = precondition.is_some();
         let request =
             precondition.into_iter().fold(Request::builder().method(method).uri(path), |it, (name, value)| it.header(name, value));
@@ -237,10 +251,22 @@ impl AdminClient {
             })?;
         if !answer.status.is_success() {
             for problem in serde_json::from_slice::<ErrorReply>(&answer.body).unwrap_or_default().problems {
-                write!(terminal.err, "{}", problem.text)?;
+                write!(terminal.err, "{}", problem.text).map_err(CliError::from)?;
             }
         }
-        self.with_token_help(self.node.read_answer(&answer), surroundings)
+        self.read_reply(&answer, surroundings)
+    }
+
+    /// Returns the JSON of a reply, or the failure that its error code stands for.
+    fn read_reply(&self, answer: &HttpResponse, surroundings: &CliContext) -> Result<Value, SendFailure> {
+        self.with_token_help(self.node.read_answer(answer), surroundings).map_err(|error| {
+            let reply: ErrorReply = serde_json::from_slice(&answer.body).unwrap_or_default();
+            match reply.code.as_str() {
+                "E9008" => SendFailure::UnknownPath(error),
+                "E9011" => SendFailure::InvalidParameter(error),
+                _ => SendFailure::Other(error),
+            }
+        })
     }
 
     fn with_token_help(&self, mut result: Result<Value, CliError>, surroundings: &CliContext) -> Result<Value, CliError> {
@@ -334,7 +360,7 @@ impl AdminNode {
 
     /// Converts an error response of the admin API into the command's error, with the node's own message.
     fn api_error(&self, status: StatusCode, body: &[u8]) -> CliError {
-        let ErrorReply { code, title, detail, retry_after_s, .. } = serde_json::from_slice(body).unwrap_or_default();
+        let ErrorReply { code, title, detail, retry_after_s, unexpected_refusals, .. } = serde_json::from_slice(body).unwrap_or_default();
         let title = if title.is_empty() { status.to_string() } else { title };
         let said = detail.clone().unwrap_or_else(|| title.clone());
         match code.as_str() {
@@ -373,9 +399,10 @@ impl AdminNode {
                 help: match code {
                     "E9055" => Some("if that is intended, use --allow-open"),
                     "E9057" => Some("look at it with `shoal history` and `shoal diff`, and apply again"),
-                    "E9058" if !said.contains("foretold") => {
+                    "E9058" if unexpected_refusals == Some(false) => {
                         Some("fix the cause and apply again; --now skips the trial if this failure is expected")
                     }
+                    // Also for a node of an earlier release, whose reply lacks the field.
                     "E9058" => {
                         Some("fix the cause and apply again; --accept-refusals accepts intended refusals, and --now skips the trial")
                     }

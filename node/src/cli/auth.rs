@@ -3,16 +3,12 @@
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
     actors::format_duration,
-    admin_client::AdminClient,
+    admin_client::{AdminClient, SendFailure},
     keys::changes::{MissingMembersArgs, replication_text},
     table::aligned,
 };
 use api::auth::{CallerToForget, EndedSessions, ForgottenCaller, IssuerReport, LogoutOrder, ProviderReport};
 use http::Method;
-
-/// The end of the error message with which a node of version 0.3.0 refuses the `wait` parameter of a logout. Such a node has not ended any
-/// session, so the logout is sent again without `wait`.
-const WAIT_IS_UNKNOWN: &str = "`wait` is not known here";
 
 #[derive(clap::Subcommand, Debug)]
 pub(super) enum Verb {
@@ -82,11 +78,13 @@ fn forget(args: &ForgetArgs, context: &CliContext, terminal: &mut Terminal<'_>) 
 
 fn logout(args: &LogoutArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let order = LogoutOrder { user: args.user.clone(), provider: args.provider.clone() };
-    let send = |path: &str| args.admin.submit::<EndedSessions>(Method::POST, path, &order, context);
+    let send = |path: &str| args.admin.try_post(path, &serde_json::json!(order), context);
     let done = match send("/v1/auth/logout?wait=cluster") {
-        Err(refused) if refused.message.ends_with(WAIT_IS_UNKNOWN) => send("/v1/auth/logout")?,
+        // A node of version 0.3.0 refuses `wait`, and has not ended any session then.
+        Err(SendFailure::InvalidParameter(_)) => send("/v1/auth/logout")?,
         done => done?,
     };
+    let done = args.admin.received::<EndedSessions>(done)?;
 
     let held_by = done.held_by.as_ref();
     match args.output {

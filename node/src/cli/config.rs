@@ -71,7 +71,9 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
                         writeln!(terminal.out, "{:#}", served.json)?;
                         return Ok(Exit::Ok);
                     }
-                    Err(SendFailure::Other(failure)) => return Err(failure),
+                    Err(SendFailure::UnknownPath(failure) | SendFailure::InvalidParameter(failure) | SendFailure::Other(failure)) => {
+                        return Err(failure);
+                    }
                     Err(SendFailure::ConnectionRefused(failure)) => {
                         let file = context.file(None).map_err(|_| failure.clone())?;
                         writeln!(terminal.err, "{}; showing the file {} instead", failure.message, file.display())?;

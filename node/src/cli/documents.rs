@@ -290,7 +290,11 @@ impl Target {
             Self::Folder(all) => (Method::POST, folder::PATH.into(), Some(json!(folder::expecting(all, after)))),
         };
         let sent = admin.send_change((method, &(path + query)), after.map(precondition), body.as_ref(), context, terminal);
-        admin.received(if matches!(self, Self::Folder(_)) { sent.map_err(folder::of_earlier_release) } else { sent }?)
+        admin.received(if matches!(self, Self::Folder(_)) {
+            sent.map_err(folder::of_earlier_release)
+        } else {
+            sent.map_err(CliError::from)
+        }?)
     }
 }
 

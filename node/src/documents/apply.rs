@@ -63,7 +63,7 @@ impl Documents {
         let result = match &changed {
             Ok(report) if !report.stored => return changed,
             Ok(_) => "applied",
-            Err(error @ ChangeError::TakenBack(_)) => {
+            Err(error @ (ChangeError::TakenBack(_) | ChangeError::UnexpectedRefusals(_))) => {
                 let subject = request.subject();
                 self.log("taken_back", &subject, format!("a change of {subject} by {} was rolled back: {error}", request.author));
                 "taken_back"

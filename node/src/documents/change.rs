@@ -92,6 +92,8 @@ pub(crate) enum ChangeError {
     Outdated(Arc<str>),
     Concurrent(String),
     TakenBack(MemberNote),
+    /// The trial was rolled back because of refusals that were not predicted, and that the operator can accept.
+    UnexpectedRefusals(MemberNote),
     Members(Vec<MemberNote>),
     NotWritten(String),
 }
@@ -118,7 +120,9 @@ impl fmt::Display for ChangeError {
                 f.write_str("no document would have a route; if that is intended, use `shoal config remove` or `shoal apply`")
             }
             Self::Outdated(document) => write!(f, "the document `{document}` has changed since it was read"),
-            Self::TakenBack((member, why)) => write!(f, "the trial on {member} has failed: {why}"),
+            Self::TakenBack((member, why)) | Self::UnexpectedRefusals((member, why)) => {
+                write!(f, "the trial on {member} has failed: {why}")
+            }
             Self::Members(refusals) => {
                 f.write_str(&some_of(refusals.iter().map(|(member, why)| format!("{member}: {why}")).collect(), "; "))
             }

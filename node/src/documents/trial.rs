@@ -216,7 +216,11 @@ impl Trial {
             impact.map(of).unwrap_or_default()
         };
         match verdict::rise(&evidence, self.accepts_refusals, forecast) {
-            Some(why) => Err(ChangeError::TakenBack((names(watched).into_iter().collect::<Vec<Arc<str>>>().join(", ").into(), why))),
+            Some(rise) => {
+                let members: Vec<Arc<str>> = names(watched);
+                let note = (members.join(", ").into(), rise.description);
+                Err(if rise.is_refusal { ChangeError::UnexpectedRefusals(note) } else { ChangeError::TakenBack(note) })
+            }
             None => {
                 let changed_requests = (!changed.is_empty()).then_some(changed_requests);
                 Ok(Look { requests: evidence.requests(), hits, refusals: evidence.refusals(), changed_requests, busiest, waiting })

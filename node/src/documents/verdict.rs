@@ -151,13 +151,21 @@ impl Share {
     }
 }
 
+/// An error rate that has risen in a canary trial.
+#[derive(PartialEq, Debug)]
+pub(super) struct ErrorRise {
+    pub(super) description: String,
+    /// Whether the errors are refusals that the operator can accept.
+    pub(super) is_refusal: bool,
+}
+
 /// Describes the first error rate that has risen clearly in the canary trial of a configuration change, beyond both the other members' and
 /// the earlier rate.
 pub(super) fn rise(
     evidence: &Evidence,
     accepts_refusals: bool,
     forecast: impl Fn(Option<&str>, &RangeInclusive<u16>) -> Forecast,
-) -> Option<String> {
+) -> Option<ErrorRise> {
     let routes = evidence.tried.keys().filter(|route| !route.is_empty()).map(|route| Some(route.as_str()));
     routes.chain([None]).find_map(|route| {
         let queue = route.and_then(|id| id.strip_prefix(QUEUE_PREFIX));
@@ -191,9 +199,12 @@ pub(super) fn rise(
                     (None, None) => String::new(),
                 };
                 let usual = 100.0 * usual[0].ratio();
-                let hint = if class.is_refusal && queue.is_none() { "; the impact has not foretold these refusals" } else { "" };
+                let is_refusal = class.is_refusal && queue.is_none();
+                let hint = if is_refusal { "; the impact has not foretold these refusals" } else { "" };
                 let hint = if queue.is_some() { "; `shoal queues replay` sends the dead letters of this trial again" } else { hint };
-                format!("{} of {} answers{of} were {}, against {usual:.1} % without the change{hint}", tried.0, tried.1, class.name)
+                let description =
+                    format!("{} of {} answers{of} were {}, against {usual:.1} % without the change{hint}", tried.0, tried.1, class.name);
+                ErrorRise { description, is_refusal }
             })
         })
     })
@@ -239,6 +250,7 @@ mod tests {
             share: if statuses.contains(&401) { 0.0 } else { foretold },
             is_doubted: false,
         })
+        .map(|found| found.description)
     }
 
     #[test]

@@ -1,7 +1,11 @@
 //! `shoal apply DIR` and `shoal diff DIR`: treat all configuration documents listed in a directory as one change.
 
 use super::{ApplyArgs, DOCUMENTS, DiffArgs, DraftArgs, Target, text};
-use crate::cli::{CliContext, CliError, Exit, Terminal, admin_client::AdminClient, error};
+use crate::cli::{
+    CliContext, CliError, Exit, Terminal,
+    admin_client::{AdminClient, SendFailure},
+    error,
+};
 use api::documents::{ChangeReport, DocumentOutcome, Folder, ListedDocument, NO_REVISION};
 use http::Method;
 use serde::{Deserialize, Serialize};
@@ -115,10 +119,8 @@ pub(super) fn expecting(folder: &Folder, dry_run: Option<&ChangeReport>) -> Fold
     Folder { expect, ..folder.clone() }
 }
 
-pub(super) fn of_earlier_release(error: CliError) -> CliError {
-    if !error.message.contains("no such page") {
-        return error;
-    }
+pub(super) fn of_earlier_release(failure: SendFailure) -> CliError {
+    let SendFailure::UnknownPath(error) = failure else { return failure.into() };
     let message = "nothing was changed: the release of this node cannot take a directory as one change".into();
     CliError { message, help: Some("use a node that has been upgraded, or apply the documents one by one".into()), ..error }
 }

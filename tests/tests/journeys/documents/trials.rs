@@ -107,6 +107,7 @@ async fn refusals_that_the_impact_cannot_judge_fail_a_trial_unless_they_are_acce
         for draft in [behind(&firewall.url()), shop.clone() + "limit = '1/h per client_ip'\n"] {
             let refused = put(&nodes[0], "shop", &draft).await;
             assert!(refused.status == 409 && refused.text().contains("has not foretold these refusals"), "{}", refused.text());
+            assert_eq!(refused.json()["unexpected_refusals"], true);
         }
         applied(&nodes[0], "shop?accept_refusals", &behind(&firewall.url())).await
     };

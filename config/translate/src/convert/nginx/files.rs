@@ -13,8 +13,10 @@ impl<'a> Converter<'a> {
         let behind =
             by_name.or_else(|| self.named_error_page(way, "404")).and_then(|(by, named)| self.behind_files(way, by, &named, guards));
         let Some(root) = way.scope.all(&["root", "alias"]).first().copied() else {
+            // The nginx of ingress-nginx has no files either.
             if let Some(directive) = way.location.directive
                 && behind.is_none()
+                && !self.is_for_ingress
             {
                 self.ledger.differs(&directive.origin, "it has no `root`, and shoal has no default directory");
             }

@@ -258,15 +258,13 @@ fn snippet_rule(rule: Rule, comments: &[String], of_server: &Written, of_locatio
     let passed = || entered.into_iter().chain(forwarding).map(|position| &of_locations[position]).chain([of_server]);
     let closed = table.closed.first().map(|reason| reason.trim_start_matches("closed: ").to_string());
     let said = comments.iter().chain(&table.comments).filter_map(|it| it.strip_prefix("differs: ").or(it.strip_prefix("lost: ")));
-    // The nginx of ingress-nginx has no files either.
-    let said = said.filter(|comment| !comment.contains("it has no `root`")).map(String::from);
     SnippetRule {
         location: forwarding.or(entered),
         forwards: forwarding.is_some(),
         methods,
         path_regex: (paths != Paths::prefix("/")).then(|| paths.regex()),
         closed: passed().find_map(|written| written.closed.clone()).or(closed),
-        differences: passed().flat_map(|written| written.differences.clone()).chain(said).collect(),
+        differences: passed().flat_map(|written| written.differences.clone()).chain(said.map(String::from)).collect(),
         keys: table.keys,
     }
 }

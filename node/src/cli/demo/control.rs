@@ -1,5 +1,5 @@
 //! Commands for a running demo, such as partitioning its regions. The demo reads a one-line command on a loopback port, and replies with
-//! some lines.
+//! a JSON object.
 //!
 //! There is no token: any process on this machine may send commands. Web pages cannot, because the first line of an HTTP request is not a
 //! valid command.
@@ -11,6 +11,7 @@ use super::{
 };
 use crate::cli::{CliContext, CliError, Exit, OutputFormat, Terminal, error};
 use cluster::{BoxStream, Listener, World};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::{
     future::poll_fn,
@@ -81,6 +82,13 @@ impl DemoCommand {
     }
 }
 
+#[derive(Serialize, Deserialize)]
+struct DemoReply {
+    /// Whether the command was carried out.
+    done: bool,
+    text: String,
+}
+
 /// Sends a command to a running demo and prints its reply.
 pub(super) async fn send_command(wish: &DemoCommand, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let (line, &ControlArgs { at, output }) = wish.line();
@@ -89,19 +97,18 @@ pub(super) async fn send_command(wish: &DemoCommand, context: &CliContext, termi
         stream.write_all(format!("{line}\n").as_bytes()).await?;
         let mut said = String::new();
         stream.take(1 << 16).read_to_string(&mut said).await?;
-        io::Result::Ok(said)
+        serde_json::from_str::<DemoReply>(&said).map_err(io::Error::from)
     });
-    let said = said.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|error| CliError {
+    let DemoReply { done, text } = said.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|error| CliError {
         exit: Exit::Unreachable,
         code: error::UNREACHABLE,
         message: format!("no demo at {at}: {error}"),
         help: Some("start one with `shoal demo`; it prints its commands and their address".into()),
     })?;
 
-    let done = !said.starts_with("no ");
     match output {
-        OutputFormat::Json => writeln!(terminal.out, "{:#}", json!({ "done": done, "text": said.trim_end() }))?,
-        OutputFormat::Text => write!(terminal.out, "{said}")?,
+        OutputFormat::Json => writeln!(terminal.out, "{:#}", json!({ "done": done, "text": text.trim_end() }))?,
+        OutputFormat::Text => write!(terminal.out, "{text}")?,
     }
     Ok(if done { Exit::Ok } else { Exit::Failed })
 }
@@ -166,19 +173,22 @@ async fn answer(world: &Arc<dyn World>, stream: BoxStream, nodes: &mut DemoClust
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
     (&mut stream).take(LINE_MAX).read_line(&mut line).await?;
-    let said = run_command(world, line.trim(), nodes, load).await;
-    stream.write_all(said.as_bytes()).await?;
+    let reply = run_command(world, line.trim(), nodes, load).await;
+    let body = serde_json::to_vec(&reply)?;
+    stream.write_all(&body).await?;
     stream.shutdown().await
 }
 
-async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluster, load: &mut ExtraLoad) -> String {
-    match order.split_once(' ').unwrap_or((order, "")) {
+async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluster, load: &mut ExtraLoad) -> DemoReply {
+    let text: String = match order.split_once(' ').unwrap_or((order, "")) {
         ("partition", _) if nodes.network.set_connected(false) => {
             "eu and us are cut off from each other, and both go on serving\nthe members notice within seconds: shoal members\n".into()
         }
         ("partition", _) => "eu and us are cut off from each other already\n".into(),
         ("kill", name) if nodes.kill(name).await => format!("{name} was killed; `shoal demo heal` starts it again\n"),
-        ("kill", name) => format!("no node `{name}` is running; the nodes are eu-1, eu-2 and us-1\n"),
+        ("kill", name) => {
+            return DemoReply { done: false, text: format!("no node `{name}` is running; the nodes are eu-1, eu-2 and us-1\n") };
+        }
         ("flood", _) => {
             load.flood.end();
             let flood = |node: &DemoNode| {
@@ -212,7 +222,7 @@ async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluste
             let spiked = load.spike.end();
             let opened = nodes.network.set_connected(true);
             match nodes.restart_killed().await {
-                Err(error) => format!("not healed: {error}\n"),
+                Err(error) => return DemoReply { done: false, text: format!("not healed: {error}\n") },
                 Ok(back) => {
                     let connected = opened.then(|| "eu and us are connected again".to_string());
                     let back = back.iter().map(|name| format!("{name} is running again"));
@@ -223,6 +233,9 @@ async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluste
                 }
             }
         }
-        _ => "unknown command; use partition, kill NAME, flood, spike, calm, guess or heal\n".into(),
-    }
+        _ => {
+            return DemoReply { done: false, text: "unknown command; use partition, kill NAME, flood, spike, calm, guess or heal\n".into() };
+        }
+    };
+    DemoReply { done: true, text }
 }

@@ -126,12 +126,25 @@ fn is_reference(table: &TableSchema) -> bool {
 }
 
 fn row(key: &KeySchema, name: String) -> ManualRow {
+    let mut description = join_doc_lines(key.doc);
     let default = match (key.default, key.required) {
         (_, true) => "required".to_string(),
+        (Some("{}" | "[]") | None, _) if description.contains(DEFAULT_MARK) => take_default(&mut description),
         (Some("{}"), _) | (None, _) => "–".to_string(),
         (Some(default), _) => format!("`{default}`"),
     };
-    ManualRow { name, kind: type_text(&key.schema), default, description: join_doc_lines(key.doc) }
+    ManualRow { name, kind: type_text(&key.schema), default, description }
+}
+
+/// Begins the sentence of a doc comment that gives a default which is no fixed value.
+const DEFAULT_MARK: &str = " Default: ";
+
+fn take_default(description: &mut String) -> String {
+    let whole = std::mem::take(description);
+    let (before, rest) = whole.split_once(DEFAULT_MARK).unwrap_or((&whole, ""));
+    let (default, after) = rest.split_once(". ").unwrap_or((rest.trim_end_matches('.'), ""));
+    *description = format!("{before} {after}").trim_end().to_string();
+    default.to_string()
 }
 
 fn markdown_table(rows: &[ManualRow]) -> String {

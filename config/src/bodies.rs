@@ -14,7 +14,7 @@ mod yaml;
 pub use formats::{FormatRules, Strictness};
 pub use openapi::*;
 pub use schema::{BodySchema, SchemaViolation};
-pub use template::{BodyFormat, BodyTemplate, JsonNumberText, TemplateFailure};
+pub use template::{BodyFormat, BodyTemplate, JsonNumberText, TemplateFailure, TemplateRole};
 pub use yaml::yaml_options;
 
 use fnv::FnvHasher;

@@ -43,6 +43,7 @@ mod section;
 mod service;
 pub(crate) mod text;
 pub(crate) mod tokens;
+pub(crate) mod unfilled;
 pub(crate) mod value;
 pub(crate) mod value_schema;
 mod variables;

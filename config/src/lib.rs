@@ -54,8 +54,8 @@ pub use allowances::{Allowances, NotAllowed, RealPath, STATE_DIR_VARIABLE, TOKEN
 pub use assembly::{Assembler, Fallbacks, LoadResult, NewerProtection, load, load_text};
 pub use bodies::{
     ApiBody, ApiDocument, ApiForm, ApiOperation, ApiParameter, ApiPath, ApiSegment, BodyFormat, BodySchema, BodyTemplate, DocumentRules,
-    FormatRules, JsonNumberText, MULTIPART_FORM, ParameterPlace, ParameterStyle, SchemaViolation, Strictness, TemplateFailure, ValueShape,
-    yaml_options,
+    FormatRules, JsonNumberText, MULTIPART_FORM, ParameterPlace, ParameterStyle, SchemaViolation, Strictness, TemplateFailure,
+    TemplateRole, ValueShape, yaml_options,
 };
 pub use check::{NodeIdentity, OwnCluster, key_vault_access, node_identity};
 pub use cold::{ColdCollect, ColdSort};

@@ -30,7 +30,7 @@ pub struct Protection<'r> {
     refuses_all: bool,
     account: Option<&'r AccountPolicy>,
     operations: OperationList<'r>,
-    /// For an operation that the body chooses: the rules of its route, which hold as well.
+    /// For an operation of `operations_by` or `mcp`: the rules of its route, which hold as well.
     of_route: Option<&'r BodyOperation>,
 }
 
@@ -40,7 +40,7 @@ enum OperationList<'r> {
     Any,
     /// Only the operations of an enforced OpenAPI document.
     ByPath(&'r RouteOperations),
-    ByBody(&'r BodyOperations),
+    ByValue(&'r BodyOperations),
     /// This is one operation. The list belongs to its route.
     Chosen,
 }
@@ -147,7 +147,7 @@ impl Route {
         let operations = match (operations.as_deref(), self.body_operations()) {
             _ if operation.is_some() || self.body_operation().is_some() => OperationList::Chosen,
             (Some(listed), _) if listed.document.used.mode == LimitMode::Enforce => OperationList::ByPath(listed),
-            (_, Some(listed)) if !listed.routes.is_empty() => OperationList::ByBody(listed),
+            (_, Some(listed)) if !listed.routes.is_empty() => OperationList::ByValue(listed),
             _ => OperationList::Any,
         };
         Protection {
@@ -237,7 +237,7 @@ impl<'r> Protection<'r> {
         all.into_iter().filter(move |guard| !self.refuses_all && !is_kept(*guard))
     }
 
-    /// Returns the checks that a caller passes one after the other: those of the route, then those of the operation that the body names.
+    /// Returns the checks that a caller passes one after the other: those of the route, then those of its operation.
     fn stages(self) -> impl Iterator<Item = Self> {
         self.of_route.map(|route| Self { access: &route.access, networks: &route.networks, ..self }).into_iter().chain([self])
     }
@@ -350,15 +350,15 @@ impl OperationList<'_> {
         }
         match (self, other) {
             (Self::Chosen, _) | (_, Self::Any | Self::Chosen) => true,
-            (Self::ByBody(own), Self::ByBody(other)) => {
-                own.field == other.field && own.names().all(|name| other.position(Some(name)).is_some())
+            (Self::ByValue(own), Self::ByValue(other)) => {
+                own.by == other.by && own.names().all(|name| other.position(Some(name)).is_some())
             }
-            (Self::Any | Self::ByPath(_), Self::ByBody(other)) => !other.is_closed(),
+            (Self::Any | Self::ByPath(_), Self::ByValue(other)) => !other.is_closed(),
             (Self::ByPath(own), Self::ByPath(other)) => {
                 let known: HashSet<_> = listed(other).collect();
                 listed(own).all(|operation| known.contains(&operation))
             }
-            (Self::Any | Self::ByBody(_), Self::ByPath(_)) => false,
+            (Self::Any | Self::ByValue(_), Self::ByPath(_)) => false,
         }
     }
 }

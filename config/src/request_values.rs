@@ -67,6 +67,8 @@ pub enum RequestVariable {
     Client,
     /// The id that the authenticated client has in other systems, such as Kong's `custom_id`.
     ClientRef,
+    /// The plan of the credential, of its client, or of the route's provider.
+    Plan,
     ClientIp,
     RequestId,
     Host,
@@ -84,9 +86,10 @@ pub enum RequestVariable {
 }
 
 impl RequestVariable {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Client,
         Self::ClientRef,
+        Self::Plan,
         Self::ClientIp,
         Self::RequestId,
         Self::Host,
@@ -101,7 +104,7 @@ impl RequestVariable {
 
     /// Whether a named group of `path_regex` may have this variable's name, and then overrides the variable.
     pub(crate) fn yields_to_groups(self) -> bool {
-        matches!(self, Self::Key | Self::Scheme | Self::Port | Self::Path | Self::RequestUri | Self::Cache)
+        matches!(self, Self::Plan | Self::Key | Self::Scheme | Self::Port | Self::Path | Self::RequestUri | Self::Cache)
     }
 
     /// Returns the request variable's name in a placeholder, such as `host` in `{host}`.
@@ -109,6 +112,7 @@ impl RequestVariable {
         match self {
             Self::Client => "client",
             Self::ClientRef => "client_ref",
+            Self::Plan => "plan",
             Self::ClientIp => "client_ip",
             Self::RequestId => "request_id",
             Self::Host => "host",

@@ -49,13 +49,17 @@ impl ValueTemplate {
 }
 
 impl ValueTemplatePart {
+    /// Whether authentication has established this value, so that it may choose a path or an operation.
+    pub fn is_of_identity(&self) -> bool {
+        use RequestVariable::{Client, ClientRef, Plan};
+        matches!(self, Self::Claim(_) | Self::Attribute(_) | Self::Certificate(_) | Self::Variable(Client | ClientRef | Plan))
+    }
+
     /// Whether this part of a template reveals something about the caller.
     pub fn is_personal(&self) -> bool {
         match self {
             Self::Claim(_) | Self::Attribute(_) | Self::Certificate(_) | Self::Sent(SentValue::Header(_) | SentValue::Cookie(_)) => true,
-            Self::Variable(variable) => {
-                matches!(variable, RequestVariable::Client | RequestVariable::ClientRef | RequestVariable::ClientIp | RequestVariable::Key)
-            }
+            Self::Variable(variable) => self.is_of_identity() || matches!(variable, RequestVariable::ClientIp | RequestVariable::Key),
             Self::Computed(expression) => expression.reads().iter().any(|read| read.input.is_personal()),
             Self::Literal(_) | Self::Capture(_) | Self::Sent(SentValue::Query(_)) => false,
         }
@@ -70,17 +74,23 @@ impl serde::Serialize for ValueTemplate {
 
 impl fmt::Display for ValueTemplate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|part| match part {
-            ValueTemplatePart::Literal(literal) => f.write_str(literal),
-            ValueTemplatePart::Capture(name) => write!(f, "{{{name}}}"),
-            ValueTemplatePart::Variable(variable) => write!(f, "{{{}}}", variable.as_str()),
-            ValueTemplatePart::Claim(name) => write!(f, "{{claim.{name}}}"),
-            ValueTemplatePart::Attribute(name) => write!(f, "{{client.{name}}}"),
-            ValueTemplatePart::Certificate(field) => write!(f, "{{cert.{}}}", field.as_str()),
-            ValueTemplatePart::Sent(SentValue::Header(name)) => write!(f, "{{header.{name}}}"),
-            ValueTemplatePart::Sent(SentValue::Cookie(name)) => write!(f, "{{cookie.{name}}}"),
-            ValueTemplatePart::Sent(SentValue::Query(name)) => write!(f, "{{query.{name}}}"),
-            ValueTemplatePart::Computed(expression) => write!(f, "{{ expr = {expression} }}"),
-        })
+        self.0.iter().try_for_each(|part| part.fmt(f))
+    }
+}
+
+impl fmt::Display for ValueTemplatePart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Literal(literal) => f.write_str(literal),
+            Self::Capture(name) => write!(f, "{{{name}}}"),
+            Self::Variable(variable) => write!(f, "{{{}}}", variable.as_str()),
+            Self::Claim(name) => write!(f, "{{claim.{name}}}"),
+            Self::Attribute(name) => write!(f, "{{client.{name}}}"),
+            Self::Certificate(field) => write!(f, "{{cert.{}}}", field.as_str()),
+            Self::Sent(SentValue::Header(name)) => write!(f, "{{header.{name}}}"),
+            Self::Sent(SentValue::Cookie(name)) => write!(f, "{{cookie.{name}}}"),
+            Self::Sent(SentValue::Query(name)) => write!(f, "{{query.{name}}}"),
+            Self::Computed(expression) => write!(f, "{{ expr = {expression} }}"),
+        }
     }
 }

@@ -22,6 +22,7 @@ mod journeys {
     mod bounds;
     mod browser_logins;
     mod browsers;
+    mod by_caller;
     mod cache;
     mod ciphers;
     mod client_certificates;

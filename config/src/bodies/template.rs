@@ -24,6 +24,17 @@ pub enum BodyFormat {
     Json,
     Form,
     Xml,
+    /// Plain text, which only `respond` writes.
+    Text,
+}
+
+/// Which body a template writes. That decides which variables it has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TemplateRole {
+    Request,
+    Response,
+    /// The response of a route with `respond`.
+    OwnResponse,
 }
 
 pub struct BodyTemplate {
@@ -77,7 +88,7 @@ impl BodyTemplate {
         (file, source): (Arc<str>, Arc<str>),
         (content_type, format): (HeaderValue, BodyFormat),
         path: Option<&PathPattern>,
-        is_for_response: bool,
+        role: TemplateRole,
     ) -> Result<Self, Vec<FileMistake>> {
         let mut environment = environment(format);
         if let Err(error) = environment.add_template_owned(NAME, source.to_string()) {
@@ -85,7 +96,7 @@ impl BodyTemplate {
         }
         let template = environment.get_template(NAME).expect("it was just added");
         let names: BTreeSet<String> = template.undeclared_variables(true).into_iter().collect();
-        let mut found = mistakes::unknown_names(&source, &names, &environment, path, is_for_response);
+        let mut found = mistakes::unknown_names(&source, &names, &environment, path, role);
         found.extend(mistakes::unknown_filters(&source, &environment));
         found.extend(mistakes::methods_and_header_names(&source));
         if format == BodyFormat::Json {
@@ -105,7 +116,7 @@ impl BodyTemplate {
 
     /// Returns the variables that the template reads and that describe the caller.
     pub fn personal_variables(&self) -> impl Iterator<Item = &str> {
-        self.variables().filter(|name| matches!(*name, "claim" | "key") || name.starts_with("client"))
+        self.variables().filter(|name| matches!(*name, "claim" | "key" | "plan") || name.starts_with("client"))
     }
 
     /// Renders the body, with at most `fuel` units of work. One unit is a step of the template, or 64 bytes of output.

@@ -2,16 +2,18 @@
 
 use super::header_edits::value_template;
 use crate::{
-    BodyFormat, BodyStep, BodyTemplate, JsonEdits, JsonPath, JsonSetValue, JsonStep, PathPattern, Route, RouteAction, Secret,
+    BodyFormat, BodyStep, BodyTemplate, JsonEdits, JsonPath, JsonSetValue, JsonStep, PathPattern, Route, RouteAction, Secret, TemplateRole,
     file::{
         ConfigReader, RouteTable,
-        bodies::{JsonTable, TemplateTable, WrittenJson},
+        bodies::{JsonTable, TemplateFile, TemplateTable, WrittenJson},
+        unfilled::SentText,
     },
     header_names::ClaimRead,
     json_path::parse_json_path,
     problem::codes,
     source_text::{Span, Spanned},
 };
+use http::HeaderValue;
 use serde_json::json;
 use std::sync::Arc;
 
@@ -25,9 +27,6 @@ pub(super) fn steps(
 ) -> Vec<BodyStep> {
     let edits = json.as_ref().and_then(|table| edits(table, path, r)).map(|edits| BodyStep::Json(Arc::new(edits)));
     let template = body.as_ref().and_then(|table| template(table, is_for_response, path, r));
-    if template.iter().flat_map(|template| template.variables()).any(|name| name == "claim") {
-        r.header_names.read_claim(ClaimRead::All);
-    }
     edits.into_iter().chain(template.map(|template| BodyStep::Template(Arc::new(template)))).collect()
 }
 
@@ -124,14 +123,49 @@ fn template(table: &TemplateTable, is_for_response: bool, path: Option<&PathPatt
     if !table.meta.is_valid() {
         return None;
     }
-    let file = table.template.as_ref()?;
+    let role = if is_for_response { TemplateRole::Response } else { TemplateRole::Request };
+    compile(table.template.as_ref()?, (content_type, format), role, path, r)
+}
+
+/// Checks `respond.template`.
+pub(super) fn own_response(
+    file: &Spanned<TemplateFile>,
+    content_type: Spanned<HeaderValue>,
+    path: Option<&PathPattern>,
+    r: &mut ConfigReader<'_>,
+) -> Option<BodyTemplate> {
+    let format = match &*BodyFormat::media_type(content_type.to_str().unwrap_or_default()) {
+        "text/plain" => Some(BodyFormat::Text),
+        "text/html" => Some(BodyFormat::Xml),
+        other => BodyFormat::of_media_type(other),
+    };
+    if format.is_none() {
+        let problem = r.problems.error(codes::BAD_TEMPLATE, content_type.at, "values cannot be escaped for this type");
+        problem.help("write text/plain, text/html, application/x-www-form-urlencoded, or a type of JSON or XML");
+    }
+    compile(file, (content_type.value, format?), TemplateRole::OwnResponse, path, r)
+}
+
+fn compile(
+    file: &Spanned<TemplateFile>,
+    output: (HeaderValue, BodyFormat),
+    role: TemplateRole,
+    path: Option<&PathPattern>,
+    r: &mut ConfigReader<'_>,
+) -> Option<BodyTemplate> {
     let source = (Arc::clone(&file.written), Arc::clone(&file.source));
     let report = |mistakes: Vec<_>| {
         for mistake in mistakes {
             r.problems.error_in_file(codes::BAD_TEMPLATE, file.at, &file.path, &file.source, mistake);
         }
     };
-    BodyTemplate::compile(source, (content_type, format), path, is_for_response).map_err(report).ok()
+    let template = BodyTemplate::compile(source, output, path, role).map_err(report).ok()?;
+    if template.variables().any(|name| name == "claim") {
+        r.header_names.read_claim(ClaimRead::All);
+    }
+    let text = SentText { text: &file.source, at: file.at, is_file: true, path };
+    text.warn_of_placeholders(&[], "a template has double braces, as in {{ claim.sub }}", r);
+    Some(template)
 }
 
 /// Warns of settings that check or change bodies on a route that forwards to no service, where they have no effect.

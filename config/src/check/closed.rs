@@ -64,7 +64,7 @@ pub(super) fn placeholder(remains: RouteRemains, document: Arc<str>, at: Span, r
         r.closing.unplaced.extend((!is_open).then_some(document));
         return None;
     };
-    let response = DirectResponse { status: 503, body: "".into(), content_type: HeaderValue::from_static("text/plain") };
+    let response = DirectResponse { status: 503, body: "".into(), template: None, content_type: HeaderValue::from_static("text/plain") };
     let plain = plain_route(id.to_string(), RouteMatcher::clone(&matcher), RouteAction::Respond(Arc::new(response)), r.texts.place(at));
     r.closing.routes.insert(id);
     Some(Arc::new(Route { limits: limits.into(), ..plain }))

@@ -154,7 +154,7 @@ pub(super) fn warn_of_shared_names(routes: &[Arc<Route>], known: &ConfigDefiniti
     }
 }
 
-fn have_one_issuer(one: &AuthProvider, other: &AuthProvider) -> bool {
+pub(super) fn have_one_issuer(one: &AuthProvider, other: &AuthProvider) -> bool {
     match (one.token_policy(), other.token_policy()) {
         (Some(one), Some(other)) => one.issuer == other.issuer && (one.issuer != TokenIssuer::Any || one.keys == other.keys),
         _ => std::mem::discriminant(&one.method) == std::mem::discriminant(&other.method),

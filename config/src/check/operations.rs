@@ -360,6 +360,7 @@ impl Reach {
                     match part {
                         PathTemplatePart::Literal(literal) => text.push_str(literal),
                         PathTemplatePart::Capture(name) if !is_rest(name) => text.push('{'),
+                        PathTemplatePart::Identity(_) => text.push('{'),
                         PathTemplatePart::Capture(_) => {
                             text.truncate(text.rfind('/').unwrap_or_default());
                             is_open = true;

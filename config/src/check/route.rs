@@ -3,6 +3,7 @@
 mod answers;
 pub(super) mod cost;
 pub(super) mod fallbacks;
+mod identity;
 mod matches;
 mod mirrors;
 pub(super) mod passed_secrets;
@@ -26,14 +27,14 @@ use super::{
     place, processor, queue, service, transparency,
 };
 use crate::{
-    Deadlines, DirectResponse, ForwardAction, KeyPart, MatchList, NetworkRules, PathPattern, PathRewrite, PathSegment, RedirectAction,
-    RequestRewrite, ResponseRewrite, RetryPolicy, Route, RouteAction, RouteBuild, RouteId, RouteMatcher, RouteRules, ServiceConfig,
+    Deadlines, ForwardAction, KeyPart, MatchList, NetworkRules, PathPattern, PathRewrite, PathSegment, RedirectAction, RequestRewrite,
+    ResponseRewrite, RetryPolicy, Route, RouteAction, RouteBuild, RouteId, RouteMatcher, RouteRules, ServiceConfig,
     file::{
-        ConfigReader, DeadlinesOverride, RedirectTable, RequestTable, RespondTable, ResponseTable, RetryOverride, RouteTable, SplitTable,
+        ConfigReader, DeadlinesOverride, RedirectTable, RequestTable, ResponseTable, RetryOverride, RouteTable, SplitTable,
         choice::CorsChoice,
         defaults::DefaultsTable,
         expression::OrExpression,
-        text::{CaptureUses, PathPrefix, PathTemplateText},
+        text::{CaptureUses, PathPrefix},
         value::{DoubleSlashRule, KeepOrReject, RedirectQueryRule},
     },
     problem::codes,
@@ -223,6 +224,9 @@ fn route(
         }
         operations::by_body::add(base, table, known, r);
         fallbacks::check(base, inputs_at, r);
+        if are_all_known {
+            identity::check_providers(base, inputs_at, r);
+        }
         oauth::check_route(base, inputs_at, known, r);
         passed_secrets::warn(base, table, inputs_at, r);
         operations::warn_of_unreached_documents(base, inputs_at, r);
@@ -313,7 +317,7 @@ fn action(
     if table.files.is_some() {
         return Some(RouteAction::Files);
     }
-    table.respond.as_ref().and_then(|table| respond(table, r)).map(Arc::new).map(RouteAction::Respond)
+    table.respond.as_ref().and_then(|table| answers::respond(table, path, r)).map(Arc::new).map(RouteAction::Respond)
 }
 
 /// Warns of a service that hashes a capture which the route does not have: all requests would go to one endpoint.
@@ -411,33 +415,10 @@ fn redirect(table: &Spanned<RedirectTable>, path: Option<&PathPattern>, r: &mut 
     })
 }
 
-fn respond(table: &Spanned<RespondTable>, r: &mut ConfigReader<'_>) -> Option<DirectResponse> {
-    let status = table.status.value.0;
-    if matches!(status, 204 | 205 | 304) && (!table.body.is_empty() || table.file.is_some()) {
-        let problem = r.problems.error(codes::CONTRADICTION, table.body.at, format!("a response with status {status} has no body"));
-        problem.help("remove `body`, or choose another status");
-    }
-    let mut response = DirectResponse { status, body: Arc::clone(&table.body.value), content_type: table.content_type.value.0.clone() };
-    if let Some(file) = &table.file {
-        if table.meta.is_written("body") {
-            r.problems.error(codes::EXCLUSIVE_KEYS, file.at, "a response has either `body` or `file`").help("remove one of them");
-        } else if file.text.len() > crate::file::choice::PAGE_MAX {
-            r.problems.error(codes::OUT_OF_RANGE, file.at, "this file has more than 256 KiB").help("serve it from a route with `files`");
-        }
-        response.body = Arc::clone(&file.text);
-        if let Some(by_ending) = file.content_type
-            && !table.meta.is_written("content_type")
-        {
-            response.content_type = http::HeaderValue::from_static(by_ending);
-        }
-    }
-    Some(response)
-}
-
 fn check_captures(uses: &CaptureUses, path: Option<&PathPattern>, r: &mut ConfigReader<'_>) {
     let Some(path) = path else { return };
     for (name, at) in uses {
-        limit::check_capture(name, *at, path, r);
+        identity::check_capture(name, *at, path, r);
     }
 }
 
@@ -448,14 +429,11 @@ pub(super) fn request(table: &RequestTable, path: Option<&PathPattern>, r: &mut 
         problem.help("remove one of them").also(to.at);
         return None;
     }
-    if let Some(PathTemplateText { uses, .. }) = table.path.as_ref().map(|to| &to.value) {
-        check_captures(uses, path, r);
-    }
     if let (Some(strip), Some(path)) = (&table.strip_prefix, path) {
         check_strip_prefix(strip, path, r);
     }
     let rewrite = match (&table.path, &table.strip_prefix) {
-        (Some(to), _) => Some(PathRewrite::To(to.template.clone())),
+        (Some(to), _) => Some(PathRewrite::To(identity::path_template(to, path, r))),
         (None, Some(strip)) => Some(PathRewrite::StripPrefix(strip.0.iter().flat_map(|segment| ["/", segment]).collect::<String>().into())),
         (None, None) => None,
     };

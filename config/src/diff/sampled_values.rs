@@ -28,6 +28,8 @@ fn questions(route: &Route) -> Vec<String> {
         all.extend(route.access.claims.iter().map(|claim| format!("{claim:?}")));
         // The impact says whether the endpoint gets another query.
         all.extend(route.request.query_templates.iter().map(|(name, template)| format!("{name}={template}")));
+        let operation = route.body_operation().map(|operation| &operation.name);
+        all.extend(route.choosing_values().map(|value| format!("{value} {operation:?} {:?}", route.request.path)));
         let parameters = route.operation.iter().flat_map(|operation| &operation.described().parameters);
         let checked = parameters.filter(|it| it.place != ParameterPlace::Path).filter_map(|it| Some((it, it.schema.as_ref()?)));
         all.extend(checked.map(|(parameter, schema)| format!("{} {} {}", parameter.place.as_str(), parameter.name, schema.source())));

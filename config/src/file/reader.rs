@@ -1,6 +1,6 @@
 //! Reads TOML tables into structs. Every value keeps its location in the file, and reading continues after each problem.
 
-use super::{permission::Permissions, value_schema::ValueSchema, variables};
+use super::{permission::Permissions, unfilled, value_schema::ValueSchema, variables};
 use crate::{
     CarriedFiles, ConfigSource, RouteId, VaultSecret,
     bodies::CompiledFiles,
@@ -457,6 +457,8 @@ impl<'v> TableReader<'v> {
         } else if !has_value && variables::is_variable(node, schema) {
             // Its variable is empty.
             self.meta.absent.push(key);
+        } else if unfilled::may_have_any(node.value) {
+            unfilled::check_key((&r.path.last().cloned().unwrap_or_default(), key), node.value, node.at, schema, r);
         }
     }
 

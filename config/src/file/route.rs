@@ -127,13 +127,14 @@ section! {
         /// OpenAPI document against which requests are validated; only the operations that it defines are allowed. Overrides the service's
         /// `openapi`, and `"none"` turns validation off.
         openapi: OpenApiChoice,
-        /// The field of a JSON body whose value [names the operation](models.md#choose-by-model), as in `"body:model"`.
+        /// What names the operation: [a field of a JSON body](models.md#choose-by-model), as in `"body:model"`, or
+        /// [the caller](by-caller.md#send-each-tenant-to-its-service), by `"claim:NAME"`, `"client"` or `"plan"`.
         operations_by: SharedStr,
         /// Whether the service is an [MCP server](mcp.md). Its tools are then the route's operations, and each session stays on one
         /// endpoint.
         mcp: bool = false,
         /// Settings for individual operations. With an OpenAPI document, the key is an `operationId` or has the form `"POST /orders"`.
-        /// Otherwise it is a value of the `operations_by` field or the name of an MCP tool, and `"*"` matches all others.
+        /// Otherwise it is a value of `operations_by` or the name of an MCP tool, and `"*"` matches all others.
         operations: SpannedMap<OperationTable> = {},
         /// Whether text responses are compressed with zstd, Brotli or gzip, according to the caller's `Accept-Encoding`. This is unsafe if
         /// a response contains both a secret and text from the request: see [compression](websites.md#response-compression-gzip-brotli-zstd).
@@ -220,7 +221,9 @@ section! {
         /// Text file of up to 256 KiB with the body of the fixed response, instead of `body`. Its file extension determines the default
         /// `content_type`.
         file: super::choice::PageFile,
-        /// `Content-Type` header of the fixed response.
+        /// File with a Jinja template that [writes the body for each caller](by-caller.md#answer-from-a-template), instead of `body`.
+        template: super::bodies::TemplateFile,
+        /// `Content-Type` header of the response. With `template`, the default is `application/json`.
         content_type: HeaderValueText = "text/plain; charset=utf-8",
     }
 }
@@ -244,7 +247,8 @@ section! {
         /// Whether `set`, `add` and `remove` extend the request changes in `[defaults]`. If `false`, each replaces the default with the
         /// same name.
         inherit: bool = false,
-        /// Rewrites the request path. The new path may contain captures from the route's `match`.
+        /// Rewrites the request path. The new path may contain captures from the route's `match`, and
+        /// [values of the caller](by-caller.md) such as `{claim.sub}`.
         path: PathTemplateText,
         /// Prefix of whole segments to remove from the request path, such as `/api`.
         strip_prefix: PathPrefix,

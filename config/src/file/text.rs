@@ -180,7 +180,7 @@ pub(crate) struct PathTemplateText {
 
 impl ConfigValue for PathTemplateText {
     fn schema() -> ValueSchema {
-        ValueSchema::text("a path", "/v2/{name}")
+        ValueSchema::text("a URL path", "/v2/{name}")
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {

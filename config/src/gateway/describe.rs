@@ -4,8 +4,9 @@
 
 use crate::{
     AccessRules, AuthProvider, AuthRule, Deadlines, DirectResponse, ForwardAction, HeaderEditValue, HeaderEdits, HostPattern, LinkRewrite,
-    NetworkRules, ObjectRules, PathRewrite, PathTemplate, PathTemplatePart, RedirectAction, RequestRewrite, ResponseRewrite, Route,
-    RouteAction, RouteImportance, RouteMatcher, RouteOperations, RouteRefusal, RouteRules, RouteVersions, ValueMatch,
+    NetworkRules, ObjectRules, OperationSelector, PathRewrite, PathTemplate, PathTemplatePart, RedirectAction, RequestRewrite,
+    ResponseRewrite, Route, RouteAction, RouteImportance, RouteMatcher, RouteOperations, RouteRefusal, RouteRules, RouteVersions,
+    ValueMatch,
 };
 use http::{HeaderName, HeaderValue};
 use serde_json::{Map, Value, json};
@@ -138,8 +139,11 @@ impl Route {
             RouteAction::Files => {}
             RouteAction::Account(account) => route["account"] = json!(account),
             RouteAction::Respond(response) => {
-                let DirectResponse { status, body, content_type } = &**response;
+                let DirectResponse { status, body, content_type, template } = &**response;
                 route["respond"] = json!({ "status": status, "content_type": header_text(content_type), "body": body });
+                if let Some(template) = template {
+                    route["respond"]["template"] = json!(template);
+                }
             }
         }
         if let Some(RouteVersions { api, sources, routes }) = versions.as_deref() {
@@ -343,9 +347,12 @@ impl RouteOperations {
 
 impl crate::BodyOperations {
     fn describe(&self, route: &mut Value) {
-        match &self.field {
-            Some(field) => route["operations_by"] = json!(format!("body:{field}")),
-            None => route["mcp"] = json!(true),
+        match &self.by {
+            OperationSelector::Field(field) => route["operations_by"] = json!(format!("body:{field}")),
+            OperationSelector::Identity(value) => {
+                route["operations_by"] = json!(value.to_string().trim_matches(['{', '}']).replacen("claim.", "claim:", 1));
+            }
+            OperationSelector::Tool => route["mcp"] = json!(true),
         }
         let settings = self.names().zip(&self.routes).map(|(name, route)| {
             let all = route.describe();
@@ -469,6 +476,7 @@ impl fmt::Display for PathTemplate {
         self.0.iter().try_for_each(|part| match part {
             PathTemplatePart::Literal(literal) => f.write_str(literal),
             PathTemplatePart::Capture(name) => write!(f, "{{{name}}}"),
+            PathTemplatePart::Identity(value) => write!(f, "{value}"),
         })
     }
 }

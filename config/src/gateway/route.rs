@@ -10,7 +10,7 @@ mod rules;
 mod transparency;
 
 pub(crate) use alternatives::ServiceTerms;
-pub use alternatives::{BodyOperation, BodyOperations, Fallback, OTHER_OPERATIONS};
+pub use alternatives::{BodyOperation, BodyOperations, Fallback, OTHER_OPERATIONS, OperationSelector};
 pub(crate) use answers::ErrorSelector;
 pub use answers::{CookieFlags, ErrorPage, ErrorPages, FileFolder};
 pub use content_types::content_type_of;
@@ -332,6 +332,8 @@ pub struct DirectResponse {
     pub status: u16,
     pub body: Arc<str>,
     pub content_type: HeaderValue,
+    /// Writes the body, in place of `body`.
+    pub template: Option<Arc<crate::BodyTemplate>>,
 }
 
 /// Text with captures of the route's path, such as `/v2/{name}`. Captures are percent-encoded again.
@@ -342,6 +344,8 @@ pub struct PathTemplate(pub Vec<PathTemplatePart>);
 pub enum PathTemplatePart {
     Literal(Arc<str>),
     Capture(Arc<str>),
+    /// A value of the caller's identity. Only `request.path` has them.
+    Identity(ValueTemplatePart),
 }
 
 /// The networks that may call a route. `deny` overrides `allow`. An empty `allow` allows all networks.

@@ -208,7 +208,9 @@ pub(crate) fn parse_path_template(text: &str, query: bool) -> Result<ParsedPathT
             let Some(end) = inner.find('}') else {
                 return Err(PatternError::new(codes::BAD_CAPTURE, at..text.len(), "a capture has no closing brace", "add `}`"));
             };
-            let name = capture_name(&inner[..end], at + 1)?;
+            // The check of the route finds out which names are values of the caller, and whether they are allowed.
+            let name = &inner[..end];
+            let name = if crate::ValueTemplatePart::of_prefixed_name(name).is_some() { name.into() } else { capture_name(name, at + 1)? };
             captures.push((Arc::clone(&name), at..at + end + 2));
             parts.push(PathTemplatePart::Capture(name));
             at += end + 2;

@@ -5,6 +5,7 @@ mod allowed_keys;
 mod api;
 mod bodies;
 mod cache;
+mod callers;
 mod changes;
 mod cluster;
 mod costs;

@@ -31,3 +31,21 @@ fn the_warning_does_not_quote_a_secret() {
     let warnings = warnings(r#"request.set = { authorization = "Bearer ab$cdefgh" }"#);
     assert!(matches!(&warnings[..], [only] if !only.contains("cdefgh")), "{warnings:?}");
 }
+
+#[test]
+fn a_placeholder_in_text_that_is_sent_as_written_is_warned_of() {
+    let service = "[service.other]\nendpoints = ['http://127.0.0.1:1']\ncredentials = { type = 'oauth2', client_id = 'a', \
+                   client_secret = { env = 'S', default = 's' }, token_url = 'https://login.test/token', ";
+    for (lines, found) in [
+        ("[[route]]\nmatch = '/hi/{name}'\nrespond.body = 'hi {name}'", "{name}"),
+        ("[[route]]\nmatch = '/ip'\nrespond.body = '$remote_addr'", "$remote_addr"),
+        (r#"errors.403.body = '{"a":"{status} for {client_ip}"}'"#, "{client_ip}"),
+        (&format!("{service}parameters.assertion = '{{header.authorization}}' }}"), "{header.authorization}"),
+        (&format!("{service}audience = '{{claim.tenant}}' }}"), "{claim.tenant}"),
+        (&format!("{service}scopes = ['a', '{{client}}'] }}"), "{client}"),
+    ] {
+        let warnings = warnings(lines);
+        assert!(matches!(&warnings[..], [only] if only.contains(&format!("`{found}` is not replaced"))), "{lines}: {warnings:?}");
+    }
+    assert_eq!(warnings("errors.403.body = '{\"a\":{\"b\":1}} p{color:red} `${total}` $5 {code}'"), [""; 0]);
+}

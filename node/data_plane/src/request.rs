@@ -7,6 +7,7 @@ pub mod admit;
 pub mod answer;
 mod as_sent;
 mod as_served;
+mod caller_values;
 pub mod connection;
 pub(crate) mod connection_timer;
 mod context;
@@ -122,7 +123,7 @@ pub async fn admit<'a>(
     bans::check_on_route(live, &checked, &caller, hooks)?;
     pressure::check(live, &checked, &caller, parts, hooks)?;
     when(caller.is_pending(), || identify::by_waiting(&mut caller, live, &checked, parts, body, hooks)).await?;
-    // The body is read only for an accepted caller. Its operation brings conditions, services and limits, so it precedes those.
+    // Only an accepted caller, or its body, names an operation. That brings conditions, services and limits, so it precedes those.
     let matched = live;
     when(live.has_body_operations, || operation::choose(&mut live, &mut caller, &mut checked, parts, body, arrival, hooks)).await?;
     conditions::evaluate(live, &mut checked, &mut caller, parts, hooks);
@@ -184,6 +185,7 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
 
     // Act: gets the head of a response.
     let mut response = match &mut action {
+        PreparedAction::Respond(respond) if respond.template.is_some() => bodies::own_response(respond, admitted, parts, context)?,
         PreparedAction::Respond(respond) => transform::fixed_response(respond, &parts.method),
         PreparedAction::Redirect(status, location) => redirect::response(*status, location.clone()),
         PreparedAction::Files => apart(|| files::answer(admitted, parts, context)).await?,

@@ -150,6 +150,7 @@ struct BodyWriter {
 impl BodyWriter {
     fn literal(&mut self, text: &str) {
         match self.format {
+            BodyFormat::Text => {}
             BodyFormat::Form => {
                 for line in text.split(['\r', '\n']) {
                     self.out.push_str(line.trim());
@@ -187,6 +188,7 @@ impl BodyWriter {
                 let string = quoted(&text);
                 self.out.push_str(&string[1..string.len() - 1]);
             }
+            BodyFormat::Text => self.out.push_str(&text),
             BodyFormat::Form => self.out.push_str(&percent::encode(&text)),
             BodyFormat::Xml => {
                 // CDATA has no escapes, so it ends before the value.

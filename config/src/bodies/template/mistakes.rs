@@ -1,11 +1,12 @@
 //! Finds errors in a body template at load time that MiniJinja would only report while rendering it for a request.
 
+use super::TemplateRole;
 use crate::{PathPattern, RequestVariable, problem::FileMistake, spelling::closest_match};
 use minijinja::{Environment, context};
 use regex::Regex;
 use std::{collections::BTreeSet, sync::LazyLock};
 
-const VARIABLES: [&str; 6] = ["body", "path", "query", "headers", "claim", "method"];
+const VARIABLES: [&str; 5] = ["path", "query", "headers", "claim", "method"];
 
 /// Matches a template's comments, raw blocks and tags. Only tags that have code are captured.
 static TAGS: LazyLock<Regex> = LazyLock::new(|| {
@@ -44,17 +45,19 @@ pub(super) fn unknown_names(
     names: &BTreeSet<String>,
     environment: &Environment<'_>,
     path: Option<&PathPattern>,
-    is_for_response: bool,
+    role: TemplateRole,
 ) -> Vec<FileMistake> {
-    let known =
-        || VARIABLES.into_iter().chain(RequestVariable::ALL.map(RequestVariable::as_str)).chain(is_for_response.then_some("status"));
+    let body = (role != TemplateRole::OwnResponse).then_some("body");
+    let status = (role == TemplateRole::Response).then_some("status");
+    let known = || body.into_iter().chain(VARIABLES).chain(RequestVariable::ALL.map(RequestVariable::as_str)).chain(status);
     let mut unknown = BTreeSet::new();
     for name in names {
         let mut parts = name.split('.');
         let (first, second) = (parts.next().unwrap_or_default(), parts.next());
         if !known().any(|known| known == first) && !environment.globals().any(|(global, _)| global == first) {
             let near = closest_match(first, known()).map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
-            let help = format!("write body.{first} for a field of the body; known are {}", known().collect::<Vec<_>>().join(", "));
+            let field = body.map(|body| format!("write {body}.{first} for a field of the body; ")).unwrap_or_default();
+            let help = format!("{field}known are {}", known().collect::<Vec<_>>().join(", "));
             unknown.insert((first.to_string(), format!("the template has no `{first}`{near}"), help));
         } else if let ("path", Some(capture), Some(path)) = (first, second, path)
             && !path.capture_names().any(|known| known == capture)

@@ -1,13 +1,16 @@
-//! Checks `operations_by` and `mcp`, which select an operation by the content of the request body, and builds a route for each operation.
+//! Checks `operations_by` and `mcp`, which select an operation by the request's body or caller, and builds a route for each operation.
 
 use super::with_settings;
 use crate::{
-    BalancePolicy, BodyOperation, BodyOperations, JsonPath, JsonStep, RequestRewrite, Route, RouteAction, RouteId,
+    BalancePolicy, BodyOperation, BodyOperations, JsonPath, JsonStep, OperationSelector, RequestRewrite, RequestVariable, Route,
+    RouteAction, RouteId, ValueTemplatePart,
     check::{
         ConfigDefinitions,
         route::{self, passed_secrets},
     },
     file::{ConfigReader, RouteTable, bodies::OperationTable},
+    header_names::ClaimRead,
+    pattern::is_claim_name,
     problem::codes,
     source_text::{Span, Spanned},
 };
@@ -22,29 +25,33 @@ pub(in crate::check) fn add(route: &mut Route, table: &RouteTable, known: &mut C
         None if table.mcp.value => ("mcp", table.mcp.at),
         None => return,
     };
-    let field = table.operations_by.as_ref().map(|written| field(written, r));
+    let by = table.operations_by.as_ref().map_or(OperationSelector::Tool, |written| selector(written, r));
     if let Some((message, help)) = obstacle(route, table) {
         r.problems.error(codes::CONTRADICTION, at, format!("`{key}` {message}")).help(help);
         return;
     }
     // The messages of a WebSocket would pass unread.
-    route.websocket = false;
+    route.websocket &= by.identity().is_some();
     if table.mcp.value {
         route.cache = None;
     }
     let mut routes = Vec::new();
     for (index, (name, settings)) in table.operations.0.iter().enumerate() {
         check_name(name, index, table, r);
-        routes.extend(operation(route, name, settings, table, known, r).map(Arc::new));
+        routes.extend(operation(route, &by, name, settings, table, known, r).map(Arc::new));
     }
-    let deciding = field.as_deref().map_or(vec!["method", "params"], |field| vec![field]);
-    if routes.iter().any(|route| moves_into(route, &deciding)) {
+    let deciding = match &by {
+        OperationSelector::Field(field) => vec![&**field],
+        OperationSelector::Tool => vec!["method", "params"],
+        OperationSelector::Identity(_) => Vec::new(),
+    };
+    if !deciding.is_empty() && routes.iter().any(|route| moves_into(route, &deciding)) {
         let message =
             format!("`{key}` goes by `{}`, and `rename` or `unwrap` lets a caller put another value there", deciding.join("` and `"));
         r.problems.error(codes::CONTRADICTION, at, message).help("remove that edit; `request.json.set` gives the field a fixed value");
     }
     let mut rules = route.rules.as_deref().cloned().unwrap_or_default();
-    rules.body_operations = Some(Box::new(BodyOperations { field, routes }));
+    rules.body_operations = Some(Box::new(BodyOperations { by, routes }));
     route.rules = rules.unless_empty();
 }
 
@@ -78,13 +85,22 @@ fn request_for_other_service(
     base.request.kept_by(&own)
 }
 
-fn field(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Arc<str> {
-    let name = written.strip_prefix("body:").filter(|name| !name.is_empty() && !name.contains(['.', '[', '*']));
-    if name.is_none() {
-        let problem = r.problems.error(codes::BAD_TEXT, written.at, format!("`{}` names no field at the top of a body", written.value));
-        problem.help("write operations_by = \"body:model\"");
+fn selector(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> OperationSelector {
+    match written.split_once(':') {
+        Some(("body", name)) if !name.is_empty() && !name.contains(['.', '[', '*']) => OperationSelector::Field(name.into()),
+        Some(("claim", name)) if is_claim_name(name) => {
+            r.header_names.read_claim(ClaimRead::Named(name.into()));
+            OperationSelector::Identity(ValueTemplatePart::Claim(name.into()))
+        }
+        None if &*written.value == "client" => OperationSelector::Identity(ValueTemplatePart::Variable(RequestVariable::Client)),
+        None if &*written.value == "plan" => OperationSelector::Identity(ValueTemplatePart::Variable(RequestVariable::Plan)),
+        _ => {
+            let message = format!("`{}` names no field at the top of a body, and no value of the caller", written.value);
+            let problem = r.problems.error(codes::BAD_TEXT, written.at, message);
+            problem.help("write operations_by = \"body:model\", \"claim:NAME\", \"client\" or \"plan\"");
+            OperationSelector::Field("".into())
+        }
     }
-    name.unwrap_or_default().into()
 }
 
 /// Returns why `operations_by` or `mcp` cannot be used on this route, as a message and a hint; `None` if it can.
@@ -128,6 +144,7 @@ fn check_name(name: &Spanned<Arc<str>>, index: usize, table: &RouteTable, r: &mu
 
 fn operation(
     base: &Route,
+    by: &OperationSelector,
     name: &Spanned<Arc<str>>,
     settings: &OperationTable,
     table: &RouteTable,
@@ -140,12 +157,18 @@ fn operation(
         ("websocket", settings.websocket.as_ref().map(|it| it.at)),
     ];
     for (key, at) in too_late.into_iter().filter_map(|(key, at)| Some((key, at?))) {
-        let message = format!("`{key}` is needed before the body says which operation a request is for");
+        let source = match by.identity() {
+            Some(_) if key != "auth" => continue,
+            Some(_) => "credential",
+            None => "body",
+        };
+        let message = format!("`{key}` is needed before the {source} says which operation a request is for");
         r.problems.error(codes::CONTRADICTION, at, message).help("write it into the route");
     }
     let mut rules = base.rules.as_deref().cloned().unwrap_or_default();
     let (access, networks) = (Arc::clone(&base.access), Arc::clone(&base.networks));
-    rules.body_operation = Some(Box::new(BodyOperation { name: Arc::clone(&name.value), route: base.id.clone(), access, networks }));
+    rules.body_operation =
+        Some(Box::new(BodyOperation { name: Arc::clone(&name.value), by: by.clone(), route: base.id.clone(), access, networks }));
     let mut route = Route { id: RouteId::new(format!("{}:{}", base.id, name.value)), ..base.clone() };
     let overrides = route::Overrides::of(table, Some(settings));
     if let Some(own) = &settings.service {

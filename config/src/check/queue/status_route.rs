@@ -51,7 +51,8 @@ fn status_route(of: &Route) -> Option<Route> {
         ..RouteMatcher::clone(&of.matcher)
     };
     // The node replaces it by the page.
-    let answer = DirectResponse { status: 200, body: "".into(), content_type: HeaderValue::from_static("application/json") };
+    let answer =
+        DirectResponse { status: 200, body: "".into(), template: None, content_type: HeaderValue::from_static("application/json") };
     // Routes are told apart by their places.
     let place = SourceLocation { column: of.place.column + 1, ..of.place.clone() };
     // The route's own conditions are about its own requests.

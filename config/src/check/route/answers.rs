@@ -1,13 +1,15 @@
-//! Checks `files`, `errors`, `response.links` and `response.cookies` against the other keys of their route.
+//! Checks `respond`, `files`, `errors`, `response.links` and `response.cookies` against the other keys of their route.
 
 use crate::{
-    check::header_edits::header_edits,
-    file::value::SpannedMap,
-    file::{ConfigReader, RouteTable, defaults::DefaultsTable},
+    DirectResponse, PathPattern,
+    check::{bodies, header_edits::header_edits},
+    file::{ConfigReader, RespondTable, RouteTable, defaults::DefaultsTable, unfilled::SentText, value::SpannedMap},
     pattern::parse_path,
     problem::codes,
     routing_table::UnroutedAnswers,
+    source_text::Spanned,
 };
+use std::sync::Arc;
 
 pub(in crate::check) fn unrouted_answers(defaults: Option<&DefaultsTable>, r: &mut ConfigReader<'_>) -> UnroutedAnswers {
     let Some(defaults) = defaults else { return UnroutedAnswers::default() };
@@ -55,4 +57,46 @@ pub(super) fn check(table: &RouteTable, r: &mut ConfigReader<'_>) {
         let problem = r.problems.error(codes::EXCLUSIVE_KEYS, at, "a route with `files` cannot change the bodies of responses");
         problem.help("give the files a route of their own").also(files.at);
     }
+}
+
+pub(super) fn respond(table: &Spanned<RespondTable>, path: Option<&PathPattern>, r: &mut ConfigReader<'_>) -> Option<DirectResponse> {
+    let status = table.status.value.0;
+    if matches!(status, 204 | 205 | 304) && (!table.body.is_empty() || table.file.is_some() || table.template.is_some()) {
+        let problem = r.problems.error(codes::CONTRADICTION, table.body.at, format!("a response with status {status} has no body"));
+        problem.help("remove `body`, or choose another status");
+    }
+    let mut response =
+        DirectResponse { status, body: Arc::clone(&table.body.value), content_type: table.content_type.value.0.clone(), template: None };
+    if let Some(file) = &table.template {
+        if table.meta.is_written("body") || table.file.is_some() {
+            let problem = r.problems.error(codes::EXCLUSIVE_KEYS, file.at, "a response has one of `body`, `file` and `template`");
+            problem.help("remove the others");
+        }
+        if !table.meta.is_written("content_type") {
+            response.content_type = http::HeaderValue::from_static("application/json");
+        }
+        let content_type = Spanned { value: response.content_type.clone(), at: table.content_type.at };
+        response.template = Some(Arc::new(bodies::own_response(file, content_type, path, r)?));
+    }
+    if let Some(file) = &table.file {
+        if table.meta.is_written("body") {
+            r.problems.error(codes::EXCLUSIVE_KEYS, file.at, "a response has either `body` or `file`").help("remove one of them");
+        } else if file.text.len() > crate::file::choice::PAGE_MAX {
+            r.problems.error(codes::OUT_OF_RANGE, file.at, "this file has more than 256 KiB").help("serve it from a route with `files`");
+        }
+        response.body = Arc::clone(&file.text);
+        if let Some(by_ending) = file.content_type
+            && !table.meta.is_written("content_type")
+        {
+            response.content_type = http::HeaderValue::from_static(by_ending);
+        }
+    }
+    let text = SentText {
+        text: &response.body,
+        at: table.file.as_ref().map_or(table.body.at, |file| file.at),
+        is_file: table.file.is_some(),
+        path,
+    };
+    text.warn_of_placeholders(&[], "write `template` in place of it: a Jinja file with values such as {{ client }}", r);
+    Some(response)
 }

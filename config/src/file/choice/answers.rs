@@ -6,6 +6,7 @@ use crate::{
         reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
         section::section,
         text::HeaderValueText,
+        unfilled::SentText,
         value::{OneOrMany, SpannedMap, unknown_word},
         value_schema::ValueSchema,
     },
@@ -303,6 +304,8 @@ fn page(table: &ErrorPageTable, at: Span, r: &mut ConfigReader<'_>) -> Option<Er
         }
         _ => return None,
     };
+    let text = SentText { text: body, at: table.body.as_ref().map_or(at, |body| body.at), is_file: table.file.is_some(), path: None };
+    text.warn_of_placeholders(&["status", "code", "title", "request_id"], "known are {status}, {code}, {title} and {request_id}", r);
     if body.len() > PAGE_MAX {
         let problem = r.problems.error(codes::OUT_OF_RANGE, at, "the body of an error may have 256 KiB, and this one has more");
         problem.help("serve its images and styles from a route with `files`");

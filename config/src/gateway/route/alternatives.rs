@@ -1,8 +1,8 @@
-//! A route's alternatives for handling a request: operations that the request body selects, and failover services.
+//! A route's alternatives for handling a request: operations that the request body or the caller selects, and failover services.
 
 use crate::{
-    AccessRules, Deadlines, ForwardAction, NetworkRules, RequestRewrite, RetryPolicy, Route, RouteAction, RouteDocument, RouteId,
-    RouteRules, ServiceConfig,
+    AccessRules, BodyTemplate, Deadlines, ForwardAction, NetworkRules, PathRewrite, PathTemplatePart, RequestRewrite, RetryPolicy, Route,
+    RouteAction, RouteDocument, RouteId, RouteRules, ServiceConfig, ValueTemplatePart,
 };
 use std::sync::Arc;
 
@@ -44,29 +44,45 @@ impl PartialEq for Fallback {
     }
 }
 
-/// The operations of a route that a request's body selects (`operations_by` or `mcp`), with one variant of the route for each.
+/// The operations of a route that a request's body or caller selects (`operations_by` or `mcp`), with one variant of the route for each.
 #[derive(Clone, Debug)]
 pub struct BodyOperations {
-    /// The body field that names the operation. `None` for MCP, where the tool of a call is its operation.
-    pub field: Option<Arc<str>>,
+    pub by: OperationSelector,
     pub routes: Vec<Arc<Route>>,
+}
+
+/// What names the operation of a request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum OperationSelector {
+    /// A field at the top of a JSON body.
+    Field(Arc<str>),
+    /// The tool of an MCP call.
+    Tool,
+    Identity(ValueTemplatePart),
+}
+
+impl OperationSelector {
+    pub fn identity(&self) -> Option<&ValueTemplatePart> {
+        if let Self::Identity(value) = self { Some(value) } else { None }
+    }
 }
 
 impl PartialEq for BodyOperations {
     fn eq(&self, other: &Self) -> bool {
-        self.field == other.field
+        self.by == other.by
             && self.routes.len() == other.routes.len()
             && self.routes.iter().zip(&other.routes).all(|(own, other)| own.eq_ignoring_place(other))
     }
 }
 
-/// The operation, selected by a body field or an MCP tool name, that a variant of a route serves.
+/// The operation, selected by `operations_by` or `mcp`, that a variant of a route serves.
 #[derive(Clone, PartialEq, Debug)]
 pub struct BodyOperation {
     pub name: Arc<str>,
+    pub by: OperationSelector,
     /// The id of the route that the operation belongs to.
     pub route: RouteId,
-    /// The rules of that route, which a caller has passed before the body is read.
+    /// The rules of that route, which a caller has passed before the operation is chosen.
     pub(crate) access: Arc<AccessRules>,
     pub(crate) networks: Arc<NetworkRules>,
 }
@@ -81,10 +97,17 @@ impl BodyOperations {
         !self.routes.is_empty() && self.position(None).is_none()
     }
 
-    /// Returns the position in `routes` of the operation that `value`, taken from the request body, selects. A missing or unknown value
+    /// Returns the position in `routes` of the operation that `value` selects. A missing or unknown value
     /// selects the catch-all operation `*`, if there is one.
     pub fn position(&self, value: Option<&str>) -> Option<usize> {
         self.names().position(|name| Some(name) == value).or_else(|| self.names().position(|name| name == OTHER_OPERATIONS))
+    }
+}
+
+impl RequestRewrite {
+    pub fn identity_in_path(&self) -> impl Iterator<Item = &ValueTemplatePart> {
+        let parts = if let Some(PathRewrite::To(template)) = &self.path { &template.0[..] } else { &[] };
+        parts.iter().filter_map(|part| if let PathTemplatePart::Identity(value) = part { Some(value) } else { None })
     }
 }
 
@@ -101,12 +124,31 @@ impl Route {
         self.rules.as_ref()?.body_operation.as_deref()
     }
 
+    /// What chooses among this route's operations, or has chosen this operation.
+    pub fn operation_selector(&self) -> Option<&OperationSelector> {
+        self.body_operations().map(|all| &all.by).or_else(|| Some(&self.body_operation()?.by))
+    }
+
+    pub fn is_selected_by_body(&self) -> bool {
+        self.operation_selector().is_some_and(|by| by.identity().is_none())
+    }
+
+    /// Returns the values of the caller's identity that choose the operation, or the path at the route's service or a fallback.
+    pub fn choosing_values(&self) -> impl Iterator<Item = &ValueTemplatePart> {
+        let requests = self.fallbacks().iter().map(|fallback| &fallback.request).chain([&*self.request]);
+        requests.flat_map(RequestRewrite::identity_in_path).chain(self.operation_selector().and_then(OperationSelector::identity))
+    }
+
+    pub fn response_template(&self) -> Option<&BodyTemplate> {
+        if let RouteAction::Respond(response) = &self.action { response.template.as_deref() } else { None }
+    }
+
     /// Whether the route is for MCP. Also true for the route of a single tool.
     pub fn is_mcp(&self) -> bool {
         self.rules.as_ref().is_some_and(|rules| rules.is_mcp)
     }
 
-    /// Returns the routes for this route's operations, from an OpenAPI document or chosen by the body. A route has at most one of the two
+    /// Returns the routes for this route's operations, from an OpenAPI document or `operations_by` or `mcp`. A route has at most one of the two
     /// kinds.
     pub fn operation_routes(&self) -> &[Arc<Self>] {
         let of_document = self.operations.as_ref().map(|operations| &operations.routes[..]);

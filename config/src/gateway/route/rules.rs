@@ -15,7 +15,7 @@ pub struct RouteRules {
     pub mirrors: Vec<Mirror>,
     /// The services for failover, in the order in which they are tried.
     pub fallbacks: Vec<Fallback>,
-    /// The operations that a request's body selects. If set, requests follow the route of their operation instead of this one.
+    /// The operations that a request's body or caller selects. If set, requests follow the route of their operation instead of this one.
     pub body_operations: Option<Box<BodyOperations>>,
     pub body_operation: Option<Box<BodyOperation>>,
     pub service_document: Option<Arc<RouteDocument>>,

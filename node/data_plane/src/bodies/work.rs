@@ -360,16 +360,24 @@ impl BodyWork {
                 .memory
                 .reserve_for_body(*fuel as usize * 64, if *fuel > QUICK_FUEL { usize::MAX } else { 0 })
                 .ok_or(BodyFault::NoMemory)?;
-            match template.render(variables.clone(), *fuel) {
+            match render_checked(template, variables.clone(), *fuel) {
                 Err(TemplateFailure::OutOfFuel) => {}
-                Ok(text) if template.format == BodyFormat::Json && !text.trim().is_empty() && count_values(&text).is_err() => {
-                    return Err(BodyFault::Template(TemplateFailure::Malformed));
-                }
                 rendered => return rendered.map_err(BodyFault::Template),
             }
         }
         Err(BodyFault::Template(TemplateFailure::OutOfFuel))
     }
+}
+
+/// Renders a template that reads no body, within the budget of a worker thread.
+pub(crate) fn render_quickly(template: &BodyTemplate, variables: Value) -> Result<String, TemplateFailure> {
+    render_checked(template, variables, QUICK_FUEL)
+}
+
+fn render_checked(template: &BodyTemplate, variables: Value, fuel: u64) -> Result<String, TemplateFailure> {
+    let text = template.render(variables, fuel)?;
+    let is_malformed = template.format == BodyFormat::Json && !text.trim().is_empty() && count_values(&text).is_err();
+    if is_malformed { Err(TemplateFailure::Malformed) } else { Ok(text) }
 }
 
 impl Content {

@@ -1,14 +1,15 @@
 //! The codes of the errors that a request may end with, and what they mean.
 
 /// Every code that a request may end with. Each is a counter that starts at 0, so that its first occurrence shows as an increase.
-pub(crate) const REJECTION_CODES: [&str; 104] = [
-    "E4000", "E4001", "E4002", "E4003", "E4004", "E4005", "E4006", "E4007", "E4010", "E4011", "E4012", "E4013", "E4014", "E4015", "E4016",
-    "E4017", "E4030", "E4031", "E4032", "E4033", "E4034", "E4035", "E4036", "E4037", "E4038", "E4039", "E4040", "E4041", "E4042", "E4043",
-    "E4044", "E4045", "E4046", "E4047", "E4048", "E4050", "E4051", "E4052", "E4053", "E4080", "E4081", "E4082", "E4090", "E4100", "E4120",
-    "E4130", "E4140", "E4150", "E4151", "E4152", "E4160", "E4210", "E4220", "E4290", "E4291", "E4292", "E4293", "E4294", "E4300", "E4301",
-    "E4302", "E4310", "E4990", "E5001", "E5002", "E5010", "E5020", "E5021", "E5022", "E5023", "E5024", "E5025", "E5026", "E5030", "E5031",
-    "E5032", "E5033", "E5034", "E5035", "E5036", "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5043", "E5080", "E5300", "E5301",
-    "E5302", "E5303", "E5304", "E5305", "E5306", "E5307", "E5308", "E5309", "E5310", "E5311", "E5312", "E5313", "E5314", "E5315",
+pub(crate) const REJECTION_CODES: [&str; 107] = [
+    "E4000", "E4001", "E4002", "E4003", "E4004", "E4005", "E4006", "E4007", "E4008", "E4010", "E4011", "E4012", "E4013", "E4014", "E4015",
+    "E4016", "E4017", "E4030", "E4031", "E4032", "E4033", "E4034", "E4035", "E4036", "E4037", "E4038", "E4039", "E4040", "E4041", "E4042",
+    "E4043", "E4044", "E4045", "E4046", "E4047", "E4048", "E4050", "E4051", "E4052", "E4053", "E4080", "E4081", "E4082", "E4090", "E4100",
+    "E4120", "E4130", "E4140", "E4150", "E4151", "E4152", "E4160", "E4210", "E4220", "E4290", "E4291", "E4292", "E4293", "E4294", "E4300",
+    "E4301", "E4302", "E4303", "E4304", "E4310", "E4990", "E5001", "E5002", "E5010", "E5020", "E5021", "E5022", "E5023", "E5024", "E5025",
+    "E5026", "E5030", "E5031", "E5032", "E5033", "E5034", "E5035", "E5036", "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5043",
+    "E5080", "E5300", "E5301", "E5302", "E5303", "E5304", "E5305", "E5306", "E5307", "E5308", "E5309", "E5310", "E5311", "E5312", "E5313",
+    "E5314", "E5315",
 ];
 
 pub fn meaning(code: &str) -> Option<&'static str> {
@@ -53,6 +54,10 @@ pub const REQUEST_ERRORS: &[(&str, &str)] = &[
     ),
     ("E4006", "The route has `mcp`, and its `operations` list neither this tool nor `\"*\"`. Add one of them."),
     ("E4007", "The body of a request for a new key on a route with `account` is not a form or a JSON object with at most a `name`."),
+    (
+        "E4008",
+        "`respond.template` of the route writes a claim, header or parameter that is missing or does not fit. Give it `| default(…)`.",
+    ),
     (
         "E4010",
         "The route needs authentication, and the request has no credentials. `WWW-Authenticate` says which ones are accepted and where they \
@@ -279,6 +284,13 @@ pub const REQUEST_ERRORS: &[(&str, &str)] = &[
     ),
     ("E4302", "The caller's token names no subject, or an operator has disabled or revoked the client of its account."),
     (
+        "E4303",
+        "`request.path` or `operations_by` of the route names a value of the caller that is missing, empty, an object or a list of \
+         several. For a path, it may also be `.` or `..`, be longer than 1,024 bytes, or have a control character, `/`, `\\`, `;` or an \
+         escape. See docs/by-caller.md.",
+    ),
+    ("E4304", "The route's `operations` list neither the caller's claim, client or plan nor `\"*\"`. Letter case counts."),
+    (
         "E4310",
         "The head of the request has more fields than the listener's `bounds.head_count`, or more bytes than `bounds.head_size`. The usual \
          cause is cookies that keep growing.",
@@ -290,8 +302,8 @@ pub const REQUEST_ERRORS: &[(&str, &str)] = &[
     ),
     (
         "E5001",
-        "The template in `request.body` of the route produced invalid JSON, or an object with a duplicate name. Nothing was forwarded. \
-         Look for an extra or missing comma in its loops and conditions.",
+        "The template in `request.body` or `respond` of the route produced invalid JSON or an object with a duplicate name, or that of \
+         `respond` took too many steps. Nothing was forwarded. Look for an extra or missing comma in its loops and conditions.",
     ),
     (
         "E5002",

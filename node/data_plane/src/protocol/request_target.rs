@@ -170,6 +170,7 @@ pub fn render_template<'a>(
                 let meets = was_empty && path.ends_with('/');
                 path.push_str(if meets { text.strip_prefix('/').unwrap_or(text) } else { text });
             }
+            PathTemplatePart::Identity(_) => return Err(TargetError::Capture),
             PathTemplatePart::Capture(name) => {
                 let capture = lookup(name).ok_or(TargetError::Capture)?;
                 was_empty = capture.is_empty();

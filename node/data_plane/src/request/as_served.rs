@@ -10,7 +10,7 @@ use crate::{
         request_target::{self, unescape},
         transcoding::{self, GrpcCall},
     },
-    request::{head::CheckedRequest, transform},
+    request::{caller_values::PathOwner, head::CheckedRequest, transform},
 };
 use config::{Expression, ListenerConfig, Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, Method, request::Parts, uri::PathAndQuery};
@@ -100,7 +100,7 @@ impl FieldNames {
     /// Looks up the gRPC methods that a request may call. Returns `None` unless a service of the route translates to gRPC.
     pub(super) fn of(live: &LiveRoute, checked: &CheckedRequest<'_>, method: &Method) -> Option<Self> {
         let call = |methods: &GrpcMethods| {
-            let path = PathAndQuery::try_from(&*transform::rewritten_path(&live.route, &checked.path).ok()?).ok()?;
+            let path = PathAndQuery::try_from(&*transform::rewritten_path(&live.route, &checked.path, PathOwner::Anyone).ok()?).ok()?;
             methods.transcoder()?.find(live.route.request.method_for(method), &path).ok()
         };
         let calls: Vec<_> = live.sides().iter().filter_map(|to| to.service.methods.as_ref()).map(call).collect();

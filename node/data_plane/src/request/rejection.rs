@@ -14,6 +14,7 @@ mod of_errors;
 mod operation_refusal;
 mod path_refusal;
 mod queue_refusal;
+mod value_refusal;
 
 pub(crate) use account_refusal::AccountRefusal;
 pub use credential_refusal::CredentialRefusal;
@@ -24,6 +25,7 @@ pub(crate) use login_refusal::LoginRefusal;
 pub(super) use login_refusal::{help_line, notice_page, plain_page, signed_out};
 pub(crate) use operation_refusal::OperationRefusal;
 pub(crate) use path_refusal::PathRefusal;
+pub(crate) use value_refusal::ValueRefusal;
 
 use crate::{
     bodies::fault::BodyFault,
@@ -159,6 +161,7 @@ pub enum Rejection {
     NoOperation(Vec<Method>),
     /// The request body names none of the API operations or MCP tools that its route defines.
     Operation(OperationRefusal),
+    Value(Box<ValueRefusal>),
     /// The route validates or transforms requests, and refuses this request's body or parameters.
     Body(Box<BodyFault>),
     /// The route transforms response bodies, and cannot transform that of the endpoint's response.
@@ -290,6 +293,7 @@ impl Rejection {
             Self::Queue(why) => queue_refusal::kind(*why),
             Self::ResponseBody => shape(StatusCode::BAD_GATEWAY, "E5024", "response cannot be changed", 13),
             Self::Operation(why) => why.shape(),
+            Self::Value(why) => why.kind(),
             Self::NoMethods => shape(StatusCode::SERVICE_UNAVAILABLE, "E5038", "methods of the service not known yet", 14),
             Self::Answer(why) => {
                 shape(StatusCode::BAD_GATEWAY, "E5023", "answer cannot be translated", if why.is_too_large() { 8 } else { 13 })
@@ -373,6 +377,7 @@ impl Rejection {
             Self::NoOperation(allowed) if allowed.is_empty() => "the API at this address has no operation with this path",
             Self::Body(fault) => return fault.to_string().into(),
             Self::Operation(why) => why.detail(),
+            Self::Value(why) => return why.to_string().into(),
             Self::NotExchanged => "this address needs a token that its issuer exchanges for one of the service",
             Self::Account(why) => why.detail(),
             Self::File(why) => why.detail(),

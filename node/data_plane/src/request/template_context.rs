@@ -2,7 +2,7 @@
 
 use crate::{
     protocol::{caller_address::Scheme, request_target},
-    request::{head::CheckedRequest, rejection::Rejection, sent_values},
+    request::{caller_values, head::CheckedRequest, rejection::Rejection, sent_values},
     telemetry::request_id::RequestId,
 };
 use actors::credentials::identity::Identity;
@@ -69,9 +69,9 @@ impl TemplateContext<'_> {
         match part {
             ValueTemplatePart::Literal(literal) => Some(Cow::Borrowed(literal)),
             ValueTemplatePart::Capture(name) => self.route.matcher.path.capture(&self.checked.path.text, name).map(Cow::Borrowed),
-            ValueTemplatePart::Claim(name) => self.identity?.claims.text(name),
-            ValueTemplatePart::Attribute(name) => Some(Cow::Owned(self.identity?.client.attribute(name)?.to_string())),
-            ValueTemplatePart::Certificate(field) => self.identity?.certificate_field(*field).map(Cow::Borrowed),
+            ValueTemplatePart::Claim(_) | ValueTemplatePart::Attribute(_) | ValueTemplatePart::Certificate(_) => {
+                caller_values::text(part, self.identity?, self.route)
+            }
             ValueTemplatePart::Sent(name) if sent_values::is_of_service(name, &self.route.providers) => None,
             ValueTemplatePart::Sent(name) => self.checked.sent.as_ref()?.get(name).map(Cow::Borrowed),
             ValueTemplatePart::Computed(expression) => self.checked.evaluated.as_ref()?.value(expression).map(Cow::Borrowed),
@@ -81,8 +81,9 @@ impl TemplateContext<'_> {
 
     pub(super) fn variable(&self, variable: RequestVariable) -> Option<Cow<'_, str>> {
         Some(match variable {
-            RequestVariable::Client => Cow::Borrowed(&*self.identity?.client.name),
-            RequestVariable::ClientRef => Cow::Owned(self.identity?.client.reference()?.to_string()),
+            RequestVariable::Client | RequestVariable::ClientRef | RequestVariable::Plan => {
+                caller_values::text(&ValueTemplatePart::Variable(variable), self.identity?, self.route)?
+            }
             RequestVariable::ClientIp => Cow::Owned(self.checked.origin.client_ip.to_string()),
             RequestVariable::RequestId => Cow::Borrowed(self.request_id.as_str()),
             RequestVariable::Host => Cow::Borrowed(Some(self.checked.head.host()).filter(|host| !host.is_empty())?),

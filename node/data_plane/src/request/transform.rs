@@ -9,6 +9,7 @@ use crate::{
     },
     request::{
         CheckedRequest, ResponseBody,
+        caller_values::{self, PathOwner},
         features::cache::ServiceHeaders,
         rejection::Rejection,
         template_context::{TemplateContext, render_path},
@@ -59,7 +60,7 @@ pub(crate) fn upstream_path(template: &TemplateContext<'_>, uri: &Uri) -> Result
     }
     let mut text = match checked.sent_path.as_ref().and_then(|sent| sent.text.as_ref()) {
         Some(sent) => sent.clone(),
-        None => rewritten_path(route, &checked.path)?.into_owned(),
+        None => rewritten_path(route, &checked.path, PathOwner::Caller(template.identity))?.into_owned(),
     };
     let edited;
     let query = if edits_query {
@@ -76,10 +77,13 @@ pub(crate) fn upstream_path(template: &TemplateContext<'_>, uri: &Uri) -> Result
 }
 
 /// The path for the endpoint, without a query.
-pub(super) fn rewritten_path<'c>(route: &Route, path: &'c NormalPath<'_>) -> Result<Cow<'c, str>, Rejection> {
+pub(super) fn rewritten_path<'c>(route: &Route, path: &'c NormalPath<'_>, owner: PathOwner<'_>) -> Result<Cow<'c, str>, Rejection> {
     let normalised = &*path.text;
     Ok(match &route.request.path {
         None => normalised.into(),
+        Some(PathRewrite::To(template)) if route.request.identity_in_path().next().is_some() => {
+            render_path(&caller_values::fill(template, owner, route, normalised)?, route, normalised)?.into()
+        }
         Some(PathRewrite::To(template)) => render_path(template, route, normalised)?.into(),
         // If the matched path does not begin with the prefix, it stays as it is.
         Some(PathRewrite::StripPrefix(prefix)) => {

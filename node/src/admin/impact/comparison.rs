@@ -296,7 +296,7 @@ impl Comparison<'_> {
 
     fn operation(&self, route: &Route) -> Option<OpenQuestion> {
         fn listed(route: &Route) -> Option<&config::BodyOperations> {
-            route.body_operations().filter(|operations| !operations.routes.is_empty())
+            route.body_operations().filter(|operations| !operations.routes.is_empty() && route.is_selected_by_body())
         }
         let old = self.before.steps.route.as_deref().and_then(listed);
         let why = || format!("route `{}` has other operations for them, and bodies are not kept", route.id);

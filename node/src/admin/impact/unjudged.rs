@@ -40,7 +40,11 @@ fn route_parts(was: &Route, is: &Route) -> impl Iterator<Item = &'static str> {
         ("processors", was.processors() != is.processors()),
         ("mirrors", was.mirrors() != is.mirrors()),
         ("fallback", was.fallbacks() != is.fallbacks()),
-        ("operations by the body", was.body_operations() != is.body_operations()),
+        ("template", was.response_template() != is.response_template()),
+        (
+            if was.is_selected_by_body() || is.is_selected_by_body() { "operations by the body" } else { "operations by the caller" },
+            was.body_operations() != is.body_operations(),
+        ),
         ("buffering of uploads", was.buffers_uploads != is.buffers_uploads),
         ("files", was.files != is.files),
         ("bodies of errors", was.errors != is.errors),

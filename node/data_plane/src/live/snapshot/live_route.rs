@@ -56,16 +56,18 @@ pub struct LiveRoute {
     /// Whether the route evaluates CEL expressions: it has `require`, a limit with `when`, or a computed value.
     pub(crate) has_expressions: bool,
     pub(crate) has_processors: bool,
-    /// Whether the request body selects the API operation, because the route has `operations_by` or `mcp`.
+    /// Whether the route has `operations_by` or `mcp`.
     pub(crate) has_body_operations: bool,
     pub(crate) is_mcp: bool,
+    /// Whether the caller chooses the path or the operation, or the response is written for it.
+    pub(crate) is_personal: bool,
     /// Whether this is the route as one of its fallbacks serves it.
     pub(crate) is_fallback: bool,
     /// Whether there is more to decide than that the route's only service gets the request.
     pub(crate) has_choice: bool,
     /// Whether a request may be sent in more than one form: to a fallback, or without asking a model for its usage.
     pub(crate) may_send_again: bool,
-    /// Whether the route has `operations_by` or `mcp`, or is one of their operations.
+    /// Whether the body chooses among the route's operations, or has chosen this one.
     pub(crate) may_list_operations: bool,
     /// Whether external processors or the route's edits may read the bodies of its responses.
     pub(crate) reads_responses: bool,
@@ -321,8 +323,12 @@ impl LiveRoute {
         }
         let bodies = LiveBodies::prepare(route, shared.metrics).map(Arc::new);
         let reads_responses = !route.processors().is_empty() || bodies.as_ref().is_some_and(|bodies| bodies.tag_suffix.is_some());
+        let is_personal = route.choosing_values().next().is_some()
+            || route.response_template().is_some()
+            || bodies.as_ref().is_some_and(|bodies| bodies.is_response_personal);
         Self {
-            has_private_responses: !own.is_empty() || bodies.as_ref().is_some_and(|bodies| bodies.is_response_personal),
+            is_personal,
+            has_private_responses: !own.is_empty() || is_personal,
             reads_responses,
             route: route.clone(),
             action,
@@ -340,7 +346,7 @@ impl LiveRoute {
             mirrors: None,
             fallback: None,
             is_fallback: false,
-            may_list_operations: route.body_operations().is_some() || route.body_operation().is_some(),
+            may_list_operations: route.is_selected_by_body(),
             has_body_operations: route.body_operations().is_some(),
             is_mcp: route.is_mcp(),
             metrics: setup.metrics(route),

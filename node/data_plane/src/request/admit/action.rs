@@ -9,17 +9,18 @@ use crate::{
     request::{
         answer::redirect,
         as_served::FieldNames,
+        caller_values::PathOwner,
         features::{grpc_call, mcp, operation_list},
         head::{Arrival, CheckedRequest},
         hooks::AdmitHooks,
-        rejection::Rejection,
+        rejection::{Rejection, ValueRefusal},
         send::endpoint_cookie,
         template_context::TemplateContext,
         transform,
     },
 };
 use actors::{credentials::identity::Identity, service::choice::Affinity};
-use config::{AccountPolicy, BalancePolicy, DirectResponse, RedirectAction, RouteRefusal, ValueTemplate, WHOLE_BODY_MAX};
+use config::{AccountPolicy, BalancePolicy, DirectResponse, RedirectAction, Route, RouteRefusal, ValueTemplate, WHOLE_BODY_MAX};
 use http::{HeaderMap, HeaderValue, request::Parts, uri::PathAndQuery};
 use std::sync::Arc;
 
@@ -81,7 +82,12 @@ pub(in crate::request) fn resolve<'a>(
             Some(RouteRefusal::InvalidIngress(_)) => return Err(Rejection::InvalidIngress),
         },
         LiveAction::Redirect(redirect) => ResolvedAction::Redirect(redirect, redirect::location(redirect, route, checked)?),
-        LiveAction::Files => ResolvedAction::Files,
+        LiveAction::Files => {
+            if live.is_personal {
+                transform::rewritten_path(route, &checked.path, PathOwner::Caller(identity))?;
+            }
+            ResolvedAction::Files
+        }
         LiveAction::Account(account) => ResolvedAction::Account(account),
         LiveAction::Forward(_) => {
             let to = chosen.expect("a route that forwards has a service");
@@ -132,6 +138,9 @@ pub(in crate::request) fn forward_target<'a>(
     transform::check_upgrade(checked, &parts.method, route)?;
     let template = TemplateContext { route, checked, identity, request_id: hooks.request_id() };
     let mut path = transform::upstream_path(&template, uri)?;
+    if live.is_personal {
+        check_operation(route, checked, &path, parts)?;
+    }
     if service.methods.is_some()
         && route.request.has_query_edits()
         && let Some(names) = FieldNames::of(live, checked, &parts.method)
@@ -149,6 +158,19 @@ pub(in crate::request) fn forward_target<'a>(
         return Err(too_large);
     }
     Ok(ForwardTarget { to, affinity: Affinity::preferring(affinity), path })
+}
+
+/// Refuses a caller whose value makes the path that of another operation, such as `/users/all` for `/users/{id}`. The operation of a
+/// service's OpenAPI document is chosen before the caller is known.
+#[cold]
+fn check_operation(route: &Route, checked: &CheckedRequest<'_>, path: &PathAndQuery, parts: &Parts) -> Result<(), Rejection> {
+    let document = route.operation.as_ref().map(|it| &it.document).or_else(|| Some(&route.operations.as_ref()?.document));
+    let (Some(document), Some(value)) = (document, route.request.identity_in_path().next()) else { return Ok(()) };
+    let find = |path: &str| document.used.document.find(route.request.method_for(&parts.method), document.below_base(path)?).ok();
+    if document.is_of_service && find(path.path()) != find(&transform::rewritten_path(route, &checked.path, PathOwner::Anyone)?) {
+        return Err(ValueRefusal::NoSegment(value.clone()).into());
+    }
+    Ok(())
 }
 
 #[cold]

@@ -16,7 +16,7 @@ use crate::{
     live::snapshot::{LiveLimit, LiveRoute, finish_mixed},
     protocol::caller_address::address_key,
     request::{
-        AdmitHooks, CheckedRequest,
+        AdmitHooks, CheckedRequest, caller_values,
         context::RemainingLimit,
         cookies::{cookies, decoded_cookie},
         rejection::{LimitRejection, Rejection},
@@ -136,10 +136,8 @@ impl KeyInputs<'_> {
         live.limit.key.iter().map(one).collect()
     }
 
-    /// Returns the caller's rate limit plan: that of the credential or its client, or else that of the route's first authentication
-    /// provider that has one.
     pub fn plan(&self) -> Option<Arc<str>> {
-        self.identity?.plan().or_else(|| self.route.providers.iter().find_map(|provider| provider.plan.clone()))
+        caller_values::plan(self.identity?, self.route)
     }
 
     /// Whether the limit counts this caller.

@@ -1,5 +1,5 @@
-//! Selects the API operation or MCP tool that a request's body names, and checks the caller against that operation's access rules. This
-//! happens only after the route has accepted the caller.
+//! Selects the API operation or MCP tool that a request's body or caller names, and checks the caller against that operation's access
+//! rules. This happens only after the route has accepted the caller.
 
 use super::{
     bans, conditions,
@@ -13,25 +13,26 @@ use crate::{
     request::{
         AdmitHooks, Arrival, CheckedRequest, MatchedRequest, Rejection,
         as_served::FieldNames,
+        caller_values::{self, PathOwner},
         features::{
             cors, mcp,
             operation_list::{self, ShownOperations},
         },
-        rejection::OperationRefusal,
+        rejection::{OperationRefusal, ValueRefusal},
         transform,
     },
 };
 use actors::credentials::identity::{AccessDenial, Identity};
 use bytes::Bytes;
-use config::{BodyOperations, LimitMode, OTHER_OPERATIONS};
+use config::{BodyOperations, LimitMode, OTHER_OPERATIONS, OperationSelector};
 use http::{HeaderMap, Method, header, request::Parts, uri::PathAndQuery};
 use std::sync::Arc;
 
 /// Headers from which some frameworks take the method. A browser sends none of them in a preflight.
 const METHOD_OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
 
-/// Replaces `live` by the route's variant for the API operation or MCP tool that the request body names. If the operation refuses the
-/// caller, the request goes on as if the route had refused it.
+/// Replaces `live` by the route's variant for the API operation or MCP tool of the request. If the operation refuses the caller,
+/// the request goes on as if the route had refused it.
 pub(in crate::request) async fn choose<'a>(
     live: &mut &'a LiveRoute,
     caller: &mut Identification,
@@ -46,6 +47,15 @@ pub(in crate::request) async fn choose<'a>(
     if caller.is_refused() {
         return Ok(());
     }
+    if let Some(value) = operations.by.identity() {
+        let position = caller_values::single(value, caller.identity(), &route.route)
+            .and_then(|name| operations.position(Some(&name)).ok_or_else(|| ValueRefusal::Unlisted(value.clone()).into()));
+        match position {
+            Ok(position) => enter(&route.operations[position], live, caller, checked, parts, arrival, hooks)?,
+            Err(why) => *caller = Identification::Decided(Err(why)),
+        }
+        return Ok(());
+    }
     if route.is_mcp {
         mcp::check_origin(&route.route, caller.identity().is_some(), &parts.headers)?;
     }
@@ -56,8 +66,8 @@ pub(in crate::request) async fn choose<'a>(
     if !whole.is_empty() && !is_plain_json(&parts.headers) {
         return Err(Rejection::Operation(OperationRefusal::MediaType));
     }
-    let position = match operations.field.clone() {
-        Some(field) => {
+    let position = match operations.by.clone() {
+        OperationSelector::Field(field) => {
             if whole.is_empty() && operation_list::is_for_models(&field, &parts.method, checked) {
                 let shown = shown(route, operations, caller.identity(), checked, parts, hooks);
                 let has_others = shown.has(OTHER_OPERATIONS);
@@ -73,11 +83,11 @@ pub(in crate::request) async fn choose<'a>(
                 return Ok(());
             }
             let position = position.ok_or(Rejection::Operation(OperationRefusal::Unknown))?;
-            let named = Named { operations, position, field, value };
+            let named = Named { operations, position, field, value, identity: caller.identity() };
             named.check_other_places(&route.operations[position], whole, checked, parts, hooks).await?;
             position
         }
-        None => {
+        _ => {
             let message = hooks.work_on_body(whole, operation_name::mcp_message).await?;
             mcp::check_headers(&message, &parts.headers)?;
             if message.method.as_deref() == Some("tools/list") && !operations.routes.is_empty() {
@@ -91,7 +101,19 @@ pub(in crate::request) async fn choose<'a>(
             find(operations, Some(&tool))?.ok_or(Rejection::Operation(OperationRefusal::UnknownTool))?
         }
     };
-    let chosen = &route.operations[position];
+    enter(&route.operations[position], live, caller, checked, parts, arrival, hooks)
+}
+
+/// Makes an operation the request's route.
+fn enter<'a>(
+    chosen: &'a Arc<LiveRoute>,
+    live: &mut &'a LiveRoute,
+    caller: &mut Identification,
+    checked: &mut CheckedRequest<'_>,
+    parts: &mut Parts,
+    arrival: &Arrival<'_, '_>,
+    hooks: &mut impl AdmitHooks,
+) -> Result<(), Rejection> {
     hooks.route_found(chosen, &parts.headers);
     *live = chosen;
     // These have run for the route, and the operation has another id, and may have another path and method.
@@ -138,6 +160,7 @@ struct Named<'a> {
     position: usize,
     field: Arc<str>,
     value: Option<String>,
+    identity: Option<&'a Identity>,
 }
 
 impl Named<'_> {
@@ -179,7 +202,9 @@ impl Named<'_> {
     }
 
     fn differs_in_path(&self, live: &LiveRoute, method: &Method, checked: &CheckedRequest<'_>) -> bool {
-        let path = transform::rewritten_path(&live.route, &checked.path).ok().and_then(|path| PathAndQuery::try_from(&*path).ok());
+        let path = transform::rewritten_path(&live.route, &checked.path, PathOwner::Caller(self.identity))
+            .ok()
+            .and_then(|path| PathAndQuery::try_from(&*path).ok());
         let of_body =
             |names: &[&str]| matches!(names, [only] if operation_name::is_same_name(only, &self.field)).then(|| self.value.clone());
         let mut transcoders = live.sides().iter().filter_map(|to| to.service.methods.as_ref()?.transcoder());

@@ -9,6 +9,7 @@ use crate::{
     protocol::request_target::{self, NormalPath},
     request::{
         answer::{early_answer::EarlyAnswer, redirect},
+        caller_values::PathOwner,
         features::cors,
         head::{Arrival, CheckedRequest},
         hooks::AdmitHooks,
@@ -124,7 +125,7 @@ pub(in crate::request) fn find_operation(
     parts: &Parts,
 ) -> Result<Option<usize>, Rejection> {
     let document = &operations.document;
-    let path = if document.is_of_service { transform::rewritten_path(route, path)? } else { Cow::Borrowed(&*path.text) };
+    let path = if document.is_of_service { transform::rewritten_path(route, path, PathOwner::Anyone)? } else { Cow::Borrowed(&*path.text) };
     let find_at = |method: &Method, path: &str| {
         let method = if document.is_of_service { route.request.method_for(method) } else { method };
         let index = document.used.document.find(method, document.below_base(path).ok_or(Vec::new())?)?;

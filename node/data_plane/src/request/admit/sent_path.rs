@@ -12,6 +12,7 @@ use crate::{
     live::snapshot::LiveRoute,
     protocol::request_target::{self, NormalPath, PathReadings, RawTarget, StableStart},
     request::{
+        caller_values::PathOwner,
         head::{Arrival, CheckedRequest},
         rejection::{PathRefusal, Rejection},
         transform,
@@ -181,7 +182,7 @@ impl ReadRequest<'_> {
         let operation = |reading: &String| {
             let whole = [self.prefix, reading].concat();
             let path = NormalPath::of_reading(&whole);
-            let path = transform::rewritten_path(route, &path).ok()?;
+            let path = transform::rewritten_path(route, &path, PathOwner::Anyone).ok()?;
             document.used.document.find(route.request.method_for(&self.parts.method), document.below_base(&path)?).ok()
         };
         readings.all.windows(2).all(|pair| operation(&pair[0]) == operation(&pair[1]))

@@ -15,6 +15,7 @@ use crate::{
         AdmittedRequest, Rejection, RequestContext, ResponseBody,
         admit::conditions,
         as_served,
+        caller_values::PathOwner,
         finish::compression,
         rejection::FileRefusal,
         response_body::{StreamedBody, UpstreamBody},
@@ -81,7 +82,10 @@ fn is_read(method: &Method) -> bool {
 /// Returns the static file that the request path names, or the index file if the path ends with a slash. `None` if it can name neither.
 pub fn wanted_file(admitted: &AdmittedRequest<'_>) -> Option<PathBuf> {
     let route = &admitted.live_route.route;
-    lookup::wanted(route.files.as_ref()?, &transform::rewritten_path(route, &admitted.checked.path).ok()?)
+    lookup::wanted(
+        route.files.as_ref()?,
+        &transform::rewritten_path(route, &admitted.checked.path, PathOwner::Caller(admitted.identity.as_deref())).ok()?,
+    )
 }
 
 /// Looks up a static file and builds its response. The headers `asked` say which coding and range are wanted, and `sent` are those by which
@@ -98,7 +102,7 @@ async fn respond(
     let is_precompressed = route.files.as_ref().is_some_and(|files| files.precompressed);
     let search = FileSearch {
         codings: if is_precompressed { compression::accepted_codings(asked) } else { Vec::new() },
-        path: transform::rewritten_path(route, &checked.path)?.into_owned(),
+        path: transform::rewritten_path(route, &checked.path, PathOwner::Caller(admitted.identity.as_deref()))?.into_owned(),
         // With the slash, the request would go to another route.
         may_add_slash: !checked.path.text.ends_with('/')
             && route.matcher.path.catch_all.is_some()

@@ -32,7 +32,7 @@ pub(crate) fn location(redirect: &RedirectAction, route: &Route, checked: &Check
 fn render_target(template: &PathTemplate, route: &Route, path: &str) -> Result<String, Rejection> {
     let with_query = template.0.iter().enumerate().find_map(|(index, part)| match part {
         PathTemplatePart::Literal(text) => Some((index, text.split_once('?')?)),
-        PathTemplatePart::Capture(_) => None,
+        PathTemplatePart::Capture(_) | PathTemplatePart::Identity(_) => None,
     });
     let Some((index, (before, after))) = with_query else { return render_path(template, route, path) };
     let last = (!before.is_empty()).then(|| PathTemplatePart::Literal(before.into()));
@@ -41,6 +41,7 @@ fn render_target(template: &PathTemplate, route: &Route, path: &str) -> Result<S
     for part in &template.0[index + 1..] {
         match part {
             PathTemplatePart::Literal(text) => target.push_str(text),
+            PathTemplatePart::Identity(_) => return Err(TargetError::Capture.into()),
             PathTemplatePart::Capture(name) => {
                 let capture = route.matcher.path.capture(path, name).ok_or(TargetError::Capture)?;
                 // A capture stays within one parameter.

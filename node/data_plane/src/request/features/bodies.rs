@@ -4,11 +4,13 @@
 //! `explain` and with the impact analysis of a configuration change.
 
 mod incoming;
+mod own_response;
 mod response;
 mod variables;
 
 pub use incoming::prospect;
 pub use incoming::{BodyProspect, ForeseenChecks, foresee_checks};
+pub(in crate::request) use own_response::own_response;
 pub(in crate::request) use response::{change_response, tag_suffix};
 
 use crate::{

@@ -32,6 +32,7 @@ pub(in crate::request) fn is_for_models(field: &str, method: &Method, checked: &
 pub(in crate::request) fn own_answer(live: &LiveRoute, parts: &Parts) -> Option<&'static DirectResponse> {
     static EMPTY: LazyLock<DirectResponse> = LazyLock::new(|| DirectResponse {
         status: 200,
+        template: None,
         body: model_list::EMPTY.into(),
         content_type: HeaderValue::from_static("application/json"),
     });

@@ -7,7 +7,7 @@ use super::set_cookie;
 use crate::{
     live::snapshot::LiveService,
     protocol::caller_address::Scheme,
-    request::{AdmittedRequest, CheckedRequest, ResolvedAction, answer::redirect::with_one_slash, transform},
+    request::{AdmittedRequest, CheckedRequest, ResolvedAction, answer::redirect::with_one_slash, caller_values::PathOwner, transform},
 };
 use config::{HostHeaderPolicy, LinkRewrite, PathRewrite, PathTemplatePart};
 use http::{HeaderMap, HeaderName, HeaderValue, header, uri::Authority};
@@ -30,7 +30,7 @@ impl<'a> LinkMap<'a> {
         let rule = route.response.links.filter(|rule| *rule != LinkRewrite::Keep)?;
         let ResolvedAction::Forward(target) = &admitted.action else { return None };
         let sent = &*checked.path.text;
-        let rewritten = transform::rewritten_path(route, &checked.path).ok()?;
+        let rewritten = transform::rewritten_path(route, &checked.path, PathOwner::Caller(admitted.identity.as_deref())).ok()?;
         // The end of the path that the route passes on unchanged.
         let rest = match &route.request.path {
             None | Some(PathRewrite::StripPrefix(_)) => &*rewritten,

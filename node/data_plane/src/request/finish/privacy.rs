@@ -22,7 +22,7 @@ const FOR_CDNS: [HeaderName; 5] = [
 pub(in crate::request) fn mark(response: &mut Response<ResponseBody>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
     let live = admitted.live_route;
     let route = &live.route;
-    let is_personal = live.bodies.as_ref().is_some_and(|bodies| bodies.is_response_personal);
+    let is_personal = live.is_personal;
     // A provider in shadow mode changes nothing for an endpoint that checks credentials itself.
     let has_caller = route.protection().asks_credentials() || admitted.identity.is_some() && route.auth_rule == config::AuthRule::Optional;
     let is_stored_here = !live.providers.is_empty() && (context.report.cache.is_some() || route.files.is_some());

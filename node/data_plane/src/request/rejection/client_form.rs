@@ -18,7 +18,7 @@ pub(super) fn of(live: &LiveRoute, title: &str, detail: &str, code: &str) -> Opt
     let route = &live.route;
     let counts_tokens =
         route.reported_cost.as_ref().is_some_and(|it| matches!(&it.source, CostSource::Json(fields) if fields.api.is_some()));
-    if !counts_tokens && route.body_operations().is_none() && route.body_operation().is_none() {
+    if !counts_tokens && !route.is_selected_by_body() {
         return None;
     }
     let message = format!("{title}: {detail} ({code})");

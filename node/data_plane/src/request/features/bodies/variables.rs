@@ -78,7 +78,7 @@ impl RequestValues<'_> {
     }
 
     /// Returns the value of a template variable. `None` leaves the variable undefined.
-    fn variable(&self, name: &str) -> Option<Value> {
+    pub(super) fn variable(&self, name: &str) -> Option<Value> {
         let TemplateContext { route, checked, identity, .. } = self.template;
         match name {
             "path" => Some(Value::from_pairs(route.matcher.path.captures(&checked.path.text).map(|(name, value)| (name, decoded(value))))),

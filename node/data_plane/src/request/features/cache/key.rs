@@ -236,11 +236,12 @@ pub(super) fn public_host(checked: &CheckedRequest<'_>) -> String {
 
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn is_keyed(part: &ValueTemplatePart) -> bool {
-    use RequestVariable::{Cache, Client, ClientIp, ClientRef, Host, Key, Path, Port, RequestId, RequestUri, Route, Scheme};
+    use RequestVariable::{Cache, Client, ClientIp, ClientRef, Host, Key, Path, Plan, Port, RequestId, RequestUri, Route, Scheme};
     match part {
         ValueTemplatePart::Capture(_) | ValueTemplatePart::Claim(_) | ValueTemplatePart::Computed(_) => true,
         ValueTemplatePart::Attribute(_) | ValueTemplatePart::Certificate(_) | ValueTemplatePart::Sent(_) => true,
-        ValueTemplatePart::Variable(Client | ClientRef | ClientIp | Host | Route | Key | Scheme | Port | Path | RequestUri | Cache) => true,
+        ValueTemplatePart::Variable(Client | ClientRef | ClientIp | Plan) => true,
+        ValueTemplatePart::Variable(Host | Route | Key | Scheme | Port | Path | RequestUri | Cache) => true,
         // The id only names a request, and no two have the same.
         ValueTemplatePart::Literal(_) | ValueTemplatePart::Variable(RequestId) => false,
     }

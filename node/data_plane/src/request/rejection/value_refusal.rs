@@ -1,0 +1,34 @@
+//! Why a value of the caller or the request cannot choose a path or an operation, or fill a response.
+
+use super::{Rejection, RejectionKind, shape};
+use config::ValueTemplatePart;
+use http::StatusCode;
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ValueRefusal {
+    #[error("this address needs a credential with exactly one value for {0}")]
+    Missing(ValueTemplatePart),
+    #[error("the credential's {0} cannot be a segment of a path")]
+    NoSegment(ValueTemplatePart),
+    #[error("the credential's {0} is not served at this address")]
+    Unlisted(ValueTemplatePart),
+    /// Holds what `respond.template` has said of the value.
+    #[error("the response cannot be written: {0}")]
+    Template(String),
+}
+
+impl ValueRefusal {
+    pub(super) fn kind(&self) -> RejectionKind {
+        match self {
+            Self::Missing(_) | Self::NoSegment(_) => shape(StatusCode::FORBIDDEN, "E4303", "credential without a usable value", 7),
+            Self::Unlisted(_) => shape(StatusCode::FORBIDDEN, "E4304", "caller is not served here", 7),
+            Self::Template(_) => shape(StatusCode::BAD_REQUEST, "E4008", "request lacks a value for the response", 3),
+        }
+    }
+}
+
+impl From<ValueRefusal> for Rejection {
+    fn from(why: ValueRefusal) -> Self {
+        Self::Value(Box::new(why))
+    }
+}

@@ -1,0 +1,171 @@
+//! The caller's identity chooses the path, the operation and the response.
+
+use proptest::{prelude::*, strategy::ValueTree as _, test_runner::TestRunner};
+use serde_json::{Value, json};
+use shoal_tests::{Answer, Gateway, Origin, ask, in_front_of, input_size, request};
+use std::collections::HashSet;
+use tempfile::TempDir;
+
+const SECRET: &str = "0123456789abcdef0123456789abcdef";
+
+struct Site {
+    gateway: Gateway,
+    origin: Origin,
+    _files: TempDir,
+}
+
+impl Site {
+    /// The endpoint answers with the target that it got, and allows everybody to store that. `$DIR` in `text` has the files.
+    async fn start(text: impl FnOnce(&str) -> String, files: &[(&str, &str)]) -> Self {
+        let origin = Origin::start(|exchange| {
+            Box::pin(async move {
+                let target = exchange.request.target.clone();
+                exchange.answer("200 OK", "cache-control: public, max-age=3600\r\n", target).await
+            })
+        })
+        .await;
+        let directory = tempfile::tempdir().expect("a directory");
+        for (name, content) in files.iter().chain(&[("secret", SECRET)]) {
+            let file = directory.path().join(name);
+            std::fs::create_dir_all(file.parent().expect("it is in one")).expect("a directory");
+            std::fs::write(file, content).expect("a file");
+        }
+        let provider = "[auth.users]\ntype = 'jwt'\nsecret.file = '$DIR/secret'\nrequire_exp = false\nplan_claim = 'tier'\nplan = 'free'\n";
+        let text = (provider.to_string() + &text(&origin.url())).replace("$DIR", &directory.path().to_string_lossy());
+        Self { gateway: Gateway::start(&text).await, origin, _files: directory }
+    }
+
+    async fn with_route(keys: &str, files: &[(&str, &str)]) -> Self {
+        Self::start(|url| in_front_of(url, &keys.replace("$URL", url)), files).await
+    }
+
+    async fn get(&self, target: &str, mut claims: Value) -> Answer {
+        claims["client_id"] = "shop".into();
+        let key = jsonwebtoken::EncodingKey::from_secret(SECRET.as_bytes());
+        let token = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).expect("a token");
+        ask(self.gateway.main(), request(&format!("GET {target}"), &[&format!("authorization: Bearer {token}")], "")).await
+    }
+
+    /// The body of a success, or the code of an error.
+    async fn outcome(&self, target: &str, claims: Value) -> String {
+        let answer = self.get(target, claims).await;
+        if answer.status == 200 { answer.text() } else { answer.json()["code"].as_str().expect("a code").to_string() }
+    }
+}
+
+#[tokio::test]
+async fn callers_of_a_cached_me_get_only_their_own_response_and_no_claim_leaves_its_segment() {
+    let pieces = ["a", "A", "b", "a", "7", ".", "..", "/", "\\", "%", "%2e", "%2F", "%61", ";", "?", "#", " ", "|", "@", "é", "\n", "{x}"];
+    let subjects = prop::collection::vec(prop::sample::select(pieces.to_vec()), 0..4).prop_map(|pieces| pieces.concat());
+    let mut runner = TestRunner::default();
+    let subjects = prop::collection::vec(subjects, input_size(80, 400)).new_tree(&mut runner).expect("subjects").current();
+    for keys in ["cache.per = 'all'", "cache.per = 'client'\ntransparent = true"] {
+        let site = Site::with_route(&format!("request.path = '/users/{{claim.user}}/profile'\n{keys}"), &[]).await;
+        let mut served = HashSet::new();
+        for subject in subjects.iter().chain(subjects.iter().rev()) {
+            let answer = site.get("/me", json!({ "user": subject })).await;
+            if answer.status != 200 {
+                assert_eq!(answer.json()["code"], "E4303", "{subject:?}");
+                let is_odd = subject.trim_matches(['.', ' ']).is_empty() || subject.contains(['/', '\\', '%', ';', '\n']);
+                assert!(is_odd || subject.starts_with('.'), "{subject:?} is refused");
+                continue;
+            }
+            // As a server reads it that decodes before it splits.
+            let read = String::from_utf8(config::percent::decode(answer.text().as_bytes()).into()).expect("text");
+            assert_eq!(read.split(['/', '\\', ';']).collect::<Vec<_>>(), ["", "users", subject, "profile"]);
+            assert!(!answer.text().contains(['?', '#']) && !["", ".", ".."].contains(&&**subject), "{subject:?}");
+            assert_eq!(answer.fields.get("cache-control"), Some("private, max-age=3600"));
+            served.insert(subject);
+        }
+        assert!(served.len() > 5);
+        assert_eq!(site.origin.count(), served.len(), "each caller's response is fetched once");
+    }
+}
+
+#[tokio::test]
+async fn a_path_takes_exactly_one_value_of_the_caller() {
+    let site = Site::with_route("request.path = '/{plan}/{client}/u-{claim.user}.json'", &[]).await;
+    for (claims, expected) in [
+        (json!({ "user": "auth0|7", "tier": "gold" }), "/gold/shop/u-auth0%7C7.json?a=1"),
+        (json!({ "user": 7 }), "/free/shop/u-7.json?a=1"),
+        (json!({ "user": ["ann"] }), "/free/shop/u-ann.json?a=1"),
+        (json!({ "user": ["ann", "bob"] }), "E4303"),
+        (json!({ "user": { "id": 1 } }), "E4303"),
+        (json!({ "user": "a".repeat(1025) }), "E4303"),
+        (json!({}), "E4303"),
+    ] {
+        assert_eq!(site.outcome("/me?a=1", claims).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn neither_a_kept_slash_nor_a_capture_leads_to_another_caller() {
+    for (key, of_slash) in [("encoded_slash = 'keep'", "/users/spiffe%3A%2F%2Fa%2Fb/x"), ("transparent = true", "E4303")] {
+        let route = format!("[[route]]\nmatch = '/me/{{rest=**}}'\nservice = 's'\nrequest.path = '/users/{{claim.user}}/{{rest}}'\n{key}");
+        let site = Site::start(|url| format!("[service.s]\nendpoints = ['{url}']\n{route}"), &[]).await;
+        assert_eq!(site.outcome("/me/x", json!({ "user": "spiffe://a/b" })).await, of_slash);
+        for user in ["a/../bob", "/bob", "bob/", "./bob"] {
+            assert_eq!(site.outcome("/me/x", json!({ "user": user })).await, "E4303", "{user}");
+        }
+        for target in ["/me/..%2Fbob", "/me/..%2Fme/x", "/me/..;/me/x", "/me/%252e%252e/me/x"] {
+            assert_eq!(site.outcome(target, json!({ "user": "ann" })).await, "E4001", "{target}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_claim_does_not_choose_another_operation_of_the_services_document() {
+    let read = json!({ "get": { "responses": {} } });
+    let document = json!({ "openapi": "3.0.3", "info": {}, "paths": { "/users/{id}": read, "/users/all": read } }).to_string();
+    let route = "openapi = '$DIR/api.json'\n[[route]]\nmatch = '/me'\nservice = 's'\nrequest.path = '/users/{claim.user}'";
+    let site = Site::start(|url| format!("[service.s]\nendpoints = ['{url}']\n{route}"), &[("api.json", &document)]).await;
+    assert_eq!(site.outcome("/me", json!({ "user": "ann" })).await, "/users/ann");
+    assert_eq!(site.outcome("/me", json!({ "user": "all" })).await, "E4303");
+}
+
+#[tokio::test]
+async fn each_caller_gets_its_own_files() {
+    let route = "[[route]]\nmatch = '/{rest=**}'\nfiles = '$DIR/www'\nrequest.path = '/{claim.user}/{rest}'";
+    let site = Site::start(|_| route.into(), &[("www/ann/a.txt", "of ann"), ("www/bob/a.txt", "of bob")]).await;
+    for (user, expected) in [("ann", "of ann"), ("bob", "of bob"), ("..", "E4303")] {
+        assert_eq!(site.outcome("/a.txt", json!({ "user": user })).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_claim_chooses_the_service_and_its_rules_and_its_cached_responses() {
+    let keys = "cache.per = 'all'\noperations_by = 'claim:tenant'\n\
+                operations = { acme.service = 'acme', globex = {}, initech.scopes = ['admin'] }\n\
+                [service.acme]\nendpoints = ['$URL']\nbase_path = '/acme'";
+    let site = Site::with_route(keys, &[]).await;
+    let cases = [("acme", "/acme/a"), ("globex", "/a"), ("initech", "E4034"), ("ACME", "E4304"), ("*", "E4304"), ("", "E4303")];
+    for (tenant, expected) in cases.iter().chain(&cases) {
+        assert_eq!(site.outcome("/a", json!({ "tenant": tenant })).await, *expected);
+    }
+    assert_eq!(site.origin.count(), 2);
+}
+
+#[tokio::test]
+async fn a_client_or_a_plan_chooses_the_operation_and_a_missing_value_chooses_none() {
+    let operations = "operations = { gold.request.path = '/gold', shop.request.path = '/shop', '*' = {} }";
+    for (by, expected) in [("plan", ["/gold", "/a"]), ("client", ["/shop", "/shop"]), ("claim:tier", ["/gold", "E4303"])] {
+        let site = Site::with_route(&format!("operations_by = '{by}'\n{operations}"), &[]).await;
+        assert_eq!([site.outcome("/a", json!({ "tier": "gold" })).await, site.outcome("/a", json!({})).await], expected);
+    }
+}
+
+#[tokio::test]
+async fn a_template_answers_each_caller_privately_with_its_values_as_text() {
+    for (content_type, template, expected) in [
+        ("application/json", r#"{"a":"{{ claim.user }}","b":{{ plan }}}"#, r#"{"a":"<\"x\">","b":"free"}"#),
+        ("text/html", "<p>{{ claim.user }} {{ path.id }}", "<p>&lt;&quot;x&quot;&gt; 7"),
+        ("text/plain", "{{ claim.user }} of {{ client }}", "<\"x\"> of shop"),
+    ] {
+        let route = format!("[[route]]\nmatch = '/{{id}}'\nrespond = {{ template = '$DIR/me.j2', content_type = '{content_type}' }}");
+        let site = Site::start(|_| route, &[("me.j2", template)]).await;
+        let answer = site.get("/7", json!({ "user": "<\"x\">" })).await;
+        assert_eq!(answer.text(), expected);
+        assert_eq!(["content-type", "cache-control"].map(|name| answer.fields.get(name)), [Some(content_type), Some("private")]);
+        assert_eq!(site.outcome("/7", json!({})).await, "E4008");
+    }
+}

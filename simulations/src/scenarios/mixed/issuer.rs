@@ -11,7 +11,7 @@ pub(super) const ISSUER_PORT: u16 = 4600;
 const LIFETIME: u64 = 10;
 
 /// What stands before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
-const KEY_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+pub(super) const KEY_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 pub(super) fn address() -> String {
     format!("http://{STORE}:{ISSUER_PORT}")
@@ -37,6 +37,7 @@ pub(super) fn answer(path: &str, authorization: Option<&str>, form: &str) -> Val
             json!({ "access_token": format!("for-{}", introspect(parameter(form, "subject_token").unwrap_or_default())["sub"].as_str().unwrap_or_default()) })
         }
         "/partner/orders" => json!({ "authorization": authorization }),
+        _ if path.contains("/users/") => json!({ "path": path }),
         "/token" => tokens(form, &key).unwrap_or_default(),
         _ => json!({
             "issuer": issuer,

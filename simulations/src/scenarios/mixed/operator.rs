@@ -5,6 +5,7 @@
 
 mod accidents;
 mod bans;
+mod certificates;
 mod changes;
 mod folders;
 mod inspection;
@@ -64,7 +65,9 @@ impl Operator {
         self.close_books().await;
         self.expect_no_problem().await;
         self.fail_a_route().await;
+        self.serve_own_paths().await;
         self.serve_partners().await;
+        self.revoke_a_certificate().await.map_err(|error| format!("client certificates: {error}"))?;
         Ok(())
     }
 

@@ -134,7 +134,7 @@ impl Operator {
         self.reload_all().await
     }
 
-    async fn reload_all(&self) -> Reply {
+    pub(super) async fn reload_all(&self) -> Reply {
         let mut reply = Reply { status: 200, body: Value::Null, text: String::new() };
         for node in &self.machines.running {
             if reply.is_success() {

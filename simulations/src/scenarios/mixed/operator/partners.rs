@@ -12,6 +12,25 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 impl Operator {
+    /// Each caller asks every node for a cached `/me`, which the callers before it have filled.
+    pub(super) async fn serve_own_paths(&self) {
+        for (user, expected) in [
+            ("ann", (200, "\"/users/ann\"")),
+            ("bob", (200, "\"/users/bob\"")),
+            ("ida", (200, "\"/tenant/users/ida\"")),
+            ("..", (403, "E4303")),
+            ("ann", (200, "\"/users/ann\"")),
+        ] {
+            self.expect_everywhere("me", ("authorization", &format!("Bearer {}", opaque_token(user, NEVER))), expected).await;
+        }
+        let again = Request::get("/partner/me").header("authorization", format!("Bearer {}", opaque_token("bob", NEVER)));
+        let node = *self.machines.running.first().expect("a node runs");
+        let status = send(node, again).await.and_then(|response| response.headers().get("cache-status").cloned());
+        if !status.as_ref().is_some_and(|status| status.to_str().is_ok_and(|text| text.contains("hit"))) {
+            self.ledger.lock().note(Promise::Truth, "own path not cached", format!("a repeated request has the cache status {status:?}"));
+        }
+    }
+
     pub(super) async fn serve_partners(&mut self) {
         let node = self.some_node();
         let revoked = shim::elapsed() + 10 * PAUSE;

@@ -8,7 +8,7 @@
 //!
 //! This file holds the limiter's state and statistics. `admission.rs` admits or refuses requests, `charge.rs` charges costs that are known
 //! only after admission, `revisions.rs` applies configuration changes, and `shared_keys.rs` handles the keys of cluster-wide limits.
-//! Concurrency limits have no token buckets: `places.rs` counts their requests in flight, and `place_sync.rs` coordinates them with other
+//! Concurrency limits have no token buckets: `slots.rs` counts their requests in flight, and `slot_sync.rs` coordinates them with other
 //! nodes.
 //!
 //! In a cluster, keys are divided into 64 shards. Each shard has an actor that reports a key's usage to the node that coordinates the key
@@ -23,8 +23,6 @@ mod decision;
 mod inline_list;
 mod key;
 mod lease;
-mod place_sync;
-mod places;
 mod policy;
 mod quota;
 mod quota_rows;
@@ -36,6 +34,8 @@ mod report_queues;
 mod revisions;
 mod shard_sync;
 mod shared_keys;
+mod slot_sync;
+mod slots;
 mod table;
 mod usage_reporter;
 
@@ -46,21 +46,21 @@ pub use self::{
     admission::TokenReservation,
     decision::{Decision, LimitVerdict, RemoteVerdict},
     key::{KeyHash, KeyHasher},
-    place_sync::{PLACE_ROUND_INTERVAL, PlaceSync},
-    places::{Place, PlaceUsage},
     policy::{LimitCounts, LimitPolicy},
     quota::NotAQuota,
     remote_decisions::{DecidedBy, RemoteDecisions},
     shard_sync::{HOPS_MAX, OutgoingMessages, REPLY_WANTED, ShardSync, SharedKeyCounts},
+    slot_sync::{SLOT_ROUND_INTERVAL, SlotSync},
+    slots::{Slot, SlotUsage},
     table::{LimiterMemory, SweepResult},
 };
 
 use self::{
-    places::PlaceTable,
     quota::QuotaCounters,
     recent_resets::RecentResets,
     registry::LimitRegistry,
     report_queues::{ReportQueues, ReportRequest},
+    slots::SlotTable,
     table::CellTable,
 };
 use cluster::lock;
@@ -92,7 +92,7 @@ pub struct LimiterOptions {
 pub struct Limiter {
     table: CellTable,
     quotas: QuotaCounters,
-    places: PlaceTable,
+    slots: SlotTable,
     clock: TickClock,
     seed: [u8; 16],
     registry: Mutex<LimitRegistry>,
@@ -128,7 +128,7 @@ impl Limiter {
         Self {
             table: CellTable::new(options.capacity, idle),
             quotas: QuotaCounters::new(options.capacity, idle),
-            places: PlaceTable::new(),
+            slots: SlotTable::new(),
             clock,
             seed: options.seed,
             registry: Mutex::default(),

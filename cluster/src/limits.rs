@@ -15,7 +15,7 @@
 //! all regions admitted. Regions correct an excess or a shortfall by admitting slightly less or more than the rate.
 //!
 //! Quotas are not divided among nodes. They need only the sum of what all nodes have admitted, which `quota_ledger` keeps. Concurrency
-//! limits have their own accounts, in `place_account`.
+//! limits have their own accounts, in `slot_account`.
 //!
 //! [`KeyOwners`] determines the owners of keys, and [`AccountLedger`] holds the accounts of one node.
 //!
@@ -26,9 +26,9 @@ pub mod account;
 pub mod account_ledger;
 pub mod fair_share;
 pub mod key_owners;
-pub mod place_account;
 pub mod placement;
 pub mod quota_ledger;
+pub mod slot_account;
 mod small_map;
 
 pub use account::{Account, AccountContext, AccountOutput, AccountStatus, LEASE_DEMAND_MIN};

@@ -16,7 +16,7 @@
 use crate::{
     Hello, LinkAsk, Refusal,
     limits::{self, LimitMessage},
-    places::{self, PlaceItem},
+    slots::{self, SlotItem},
 };
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -75,7 +75,7 @@ pub enum Frame {
     /// Reports or decisions about the load of services. [`crate::load`] decodes them.
     Load(Bytes),
     /// Messages about concurrency limits: reports of requests in flight, and the share of a limit that a node may use.
-    Places(Vec<PlaceItem>),
+    Slots(Vec<SlotItem>),
     /// Purges of cached responses, or how far the sender has read each node's log of purges. [`crate::purges`] decodes them.
     Purges(Bytes),
     /// Bans, or responses that count towards one. [`crate::bans`] decodes them.
@@ -124,7 +124,7 @@ pub enum FrameKind {
     Limits,
     Records,
     Load,
-    Places,
+    Slots,
     Purges,
     Bans,
     Ask,
@@ -184,7 +184,7 @@ pub fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
             Ok(Frame::Records { root: u128::from_le_bytes(*root), batch: Bytes::copy_from_slice(batch) })
         }
         FrameKind::Load => Ok(Frame::Load(Bytes::copy_from_slice(body))),
-        FrameKind::Places => PlaceItem::read_all(body).map(Frame::Places).ok_or(FrameError::TooShort { length: body.len() }),
+        FrameKind::Slots => SlotItem::read_all(body).map(Frame::Slots).ok_or(FrameError::TooShort { length: body.len() }),
         FrameKind::Purges => Ok(Frame::Purges(Bytes::copy_from_slice(body))),
         FrameKind::Bans => Ok(Frame::Bans(Bytes::copy_from_slice(body))),
         FrameKind::Ask => LinkAsk::decode(body).map(Frame::Ask).map_err(|error| kind.malformed(error)),
@@ -220,7 +220,7 @@ impl Frame {
                 into.put_slice(batch);
             }
             Self::Load(bytes) | Self::Purges(bytes) | Self::Bans(bytes) => into.put_slice(bytes),
-            Self::Places(items) => items.iter().for_each(|item| item.write(&mut into)),
+            Self::Slots(items) => items.iter().for_each(|item| item.write(&mut into)),
             // Only tests send this kind, to check that it is skipped.
             Self::Unknown { size, .. } => into.put_bytes(0, *size),
         }
@@ -241,7 +241,7 @@ impl Frame {
                 Self::Limits(message) => message.size(),
                 Self::Records { batch, .. } => ROOT + batch.len(),
                 Self::Load(bytes) | Self::Purges(bytes) | Self::Bans(bytes) => bytes.len(),
-                Self::Places(items) => items.len() * places::ITEM_BYTES,
+                Self::Slots(items) => items.len() * slots::ITEM_BYTES,
                 Self::Unknown { size, .. } => *size,
             }
     }
@@ -256,7 +256,7 @@ impl Frame {
             Self::Limits(_) => FrameKind::Limits,
             Self::Records { .. } => FrameKind::Records,
             Self::Load(_) => FrameKind::Load,
-            Self::Places(_) => FrameKind::Places,
+            Self::Slots(_) => FrameKind::Slots,
             Self::Purges(_) => FrameKind::Purges,
             Self::Bans(_) => FrameKind::Bans,
             Self::Ask(_) => FrameKind::Ask,
@@ -274,7 +274,7 @@ impl Frame {
             Self::Limits(_) => 6,
             Self::Records { .. } => 7,
             Self::Load(_) => 8,
-            Self::Places(_) => 9,
+            Self::Slots(_) => 9,
             Self::Purges(_) => 10,
             Self::Bans(_) => 11,
             Self::Ask(_) => 12,
@@ -293,7 +293,7 @@ impl FrameKind {
         Self::Limits,
         Self::Records,
         Self::Load,
-        Self::Places,
+        Self::Slots,
         Self::Purges,
         Self::Bans,
         Self::Ask,
@@ -310,7 +310,7 @@ impl FrameKind {
             6 => Self::Limits,
             7 => Self::Records,
             8 => Self::Load,
-            9 => Self::Places,
+            9 => Self::Slots,
             10 => Self::Purges,
             11 => Self::Bans,
             12 => Self::Ask,
@@ -327,7 +327,7 @@ impl FrameKind {
             Self::Limits => limits::BYTES_MAX,
             Self::Records => RECORDS_MAX,
             Self::Load => crate::load::BYTES_MAX,
-            Self::Places => places::ITEMS_MAX * places::ITEM_BYTES,
+            Self::Slots => slots::ITEMS_MAX * slots::ITEM_BYTES,
             Self::Purges => crate::purges::BYTES_MAX,
             Self::Bans => crate::bans::BYTES_MAX,
             Self::Ask => ASK_MAX,
@@ -351,7 +351,7 @@ impl fmt::Display for FrameKind {
             Self::Limits => "limits",
             Self::Records => "records",
             Self::Load => "load",
-            Self::Places => "places",
+            Self::Slots => "places",
             Self::Purges => "purges",
             Self::Bans => "bans",
             Self::Ask => "ask",

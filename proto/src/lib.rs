@@ -1,7 +1,7 @@
 //! The protocol between peers: messages, frames, and the size limits that are checked before decoding.
 //!
 //! `proto/shoal/peer/v1/peer.proto` defines the calls and the messages that evolve. [`frame`] encodes and decodes the frames between two
-//! nodes, [`limits`] and [`places`] the messages about limits, and [`records`] the batches of replicated records. [`codec`] connects
+//! nodes, [`limits`] and [`slots`] the messages about limits, and [`records`] the batches of replicated records. [`codec`] connects
 //! protobuf messages and frames to tonic, with a size limit for each type of message.
 
 pub mod bans;
@@ -14,10 +14,10 @@ pub mod frame;
 pub mod limits;
 pub mod load;
 pub mod otlp;
-pub mod places;
 pub mod purges;
 pub mod records;
 pub mod rpc_status;
+pub mod slots;
 pub mod unary;
 
 #[allow(

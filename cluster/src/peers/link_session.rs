@@ -233,7 +233,7 @@ impl LinkSession {
             | Frame::Limits(_)
             | Frame::Records { .. }
             | Frame::Load(_)
-            | Frame::Places(_)
+            | Frame::Slots(_)
             | Frame::Purges(_)
             | Frame::Bans(_) => {
                 self.inner.handler.on_frame(peer, frame);
@@ -273,7 +273,7 @@ impl LinkSession {
                         | Frame::Limits(_)
                         | Frame::Records { .. }
                         | Frame::Load(_)
-                        | Frame::Places(_)
+                        | Frame::Slots(_)
                         | Frame::Purges(_)
                         | Frame::Bans(_)
                 ) {

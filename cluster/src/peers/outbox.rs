@@ -26,7 +26,7 @@ pub(super) struct Outbox {
     limit_messages: LimitMessageQueue,
     asks: VecDeque<Frame>,
     load: FrameQueue,
-    places: FrameQueue,
+    slots: FrameQueue,
     purges: FrameQueue,
     bans: FrameQueue,
     records: FrameQueue,
@@ -71,7 +71,7 @@ impl Outbox {
             Frame::Gossip { ring, .. } => self.gossip[ring as usize].put(frame),
             Frame::Load(_) => self.load.put(frame),
             Frame::Records { .. } => self.records.put(frame),
-            Frame::Places(_) => self.places.put(frame),
+            Frame::Slots(_) => self.slots.put(frame),
             Frame::Purges(_) => self.purges.put(frame),
             Frame::Bans(_) => self.bans.put(frame),
             Frame::Limits(message) => match self.limit_messages.put(message) {
@@ -105,7 +105,7 @@ impl Outbox {
         self.limit_messages = LimitMessageQueue::default();
         self.asks.clear();
         self.load = FrameQueue::default();
-        self.places = FrameQueue::default();
+        self.slots = FrameQueue::default();
         self.gossip = Default::default();
     }
 
@@ -116,7 +116,7 @@ impl Outbox {
         if std::mem::take(&mut self.beat) {
             return NextFrame::Beat;
         }
-        let queues = [&mut self.load, &mut self.places, &mut self.purges, &mut self.records, &mut self.bans];
+        let queues = [&mut self.load, &mut self.slots, &mut self.purges, &mut self.records, &mut self.bans];
         if let Some(frame) = self.limit_messages.take().or_else(|| queues.into_iter().find_map(FrameQueue::take)) {
             return NextFrame::Frame(frame);
         }
@@ -139,7 +139,7 @@ impl Outbox {
             || self.limit_messages.waits()
             || !self.asks.is_empty()
             || !self.load.waiting.is_empty()
-            || !self.places.waiting.is_empty()
+            || !self.slots.waiting.is_empty()
             || !self.purges.waiting.is_empty()
             || !self.bans.waiting.is_empty()
             || !self.records.waiting.is_empty()

@@ -145,7 +145,7 @@ fn start_connection(environment: &Arc<RequestEnvironment>, live: &Arc<LiveListen
             let port = settings.listener.gateway_port.unwrap_or(port);
             let connection = AcceptedConnection { environment: environment.clone(), listener: live.clone(), settings, port, peer, counted };
             if is_overloaded {
-                environment.workers.serve(connection.serve_once(stream, environment.pressure.take_spare_place()));
+                environment.workers.serve(connection.serve_once(stream, environment.pressure.take_spare_slot()));
             } else {
                 environment.workers.serve(connection.serve(stream));
             }

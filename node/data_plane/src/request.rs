@@ -34,8 +34,8 @@ pub use admit::choice::SkippedServices;
 pub use admit::conditions::ExpressionUse;
 pub use admit::identify::{GRANTED, MatchedRequest, PendingIdentity};
 pub use admit::limits::{KeyInputs, LimitResult};
-pub(crate) use admit::places::HeldPlaces;
-pub use admit::places::{PLACE_RETRY_AFTER, PlaceVerdict};
+pub(crate) use admit::slots::HeldSlots;
+pub use admit::slots::{SLOT_RETRY_AFTER, SlotVerdict};
 pub use answer::early_answer::EarlyAnswer;
 pub(crate) use answer::listener_pages::ListenerPage;
 pub use answer::listener_pages::ListenerPages;
@@ -53,7 +53,7 @@ pub use send::upstream_head::UpstreamHead;
 pub(crate) use step::boxed;
 
 use self::{
-    admit::{action, bans, choice, conditions, identify, limits, operation, overload, places, pressure, routing, sent_path, transparency},
+    admit::{action, bans, choice, conditions, identify, limits, operation, overload, pressure, routing, sent_path, slots, transparency},
     answer::{account, caller_body, early_answer, enqueue, files, redirect},
     connection::ConnectionContext,
     features::{bodies, cache, cost, grpc_call, login, mcp, operation_list, process, uploads},
@@ -79,7 +79,7 @@ pub struct AdmittedRequest<'a> {
     pub live_route: &'a LiveRoute,
     /// The caller's identity. `None` where the route asks for no credential, or only observes credentials.
     pub identity: Option<Arc<Identity>>,
-    pub(crate) places: HeldPlaces,
+    pub(crate) slots: HeldSlots,
     pub(crate) limit_result: LimitResult<'a>,
     pub action: ResolvedAction<'a>,
 }
@@ -132,7 +132,7 @@ pub async fn admit<'a>(
     overload::check(chosen, live, &checked, &caller, parts, hooks)?;
     // Limits. A slot can be given back and a token cannot, so slots come first. A refused caller is charged before it is told, to slow
     // down guessing. For others, another node or a store is asked last, once nothing here can refuse them.
-    let places = places::take(live, &checked, &caller, parts, hooks)?;
+    let slots = slots::take(live, &checked, &caller, parts, hooks)?;
     let mut taken = limits::take(live, &checked, &caller, parts, hooks)?;
     when(taken.is_undecided() && caller.is_refused(), || limits::take_remotely(&mut taken, &checked, None, parts, hooks)).await?;
     let identity =
@@ -140,7 +140,7 @@ pub async fn admit<'a>(
     let identity = identity.map_err(|why| login::refuse(why, live, &checked, parts, arrival))?;
     let action = action::resolve(live, chosen, &checked, identity.as_deref(), parts, arrival, hooks)?;
     when(taken.is_undecided(), || limits::take_remotely(&mut taken, &checked, identity.as_deref(), parts, hooks)).await?;
-    Ok(AdmittedRequest { checked, live_route: live, identity, places, limit_result: taken, action })
+    Ok(AdmittedRequest { checked, live_route: live, identity, slots, limit_result: taken, action })
 }
 
 async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut RequestContext, connection: &ConnectionContext) -> Answer {

@@ -41,7 +41,7 @@ use data_plane::{
         request_target::{RawTarget, mask_parameters},
     },
     request::{
-        Admission, AdmittedRequest, Arrival, EarlyAnswer, ForwardTarget, PLACE_RETRY_AFTER, Rejection, ResolvedAction, SkippedServices,
+        Admission, AdmittedRequest, Arrival, EarlyAnswer, ForwardTarget, Rejection, ResolvedAction, SLOT_RETRY_AFTER, SkippedServices,
         admit,
         admit::limits::key_text::{key_part_name, key_part_value},
         body_prospect,
@@ -307,7 +307,7 @@ impl ExplainContext<'_> {
             let key: Vec<_> = limit.key.iter().map(|part| (key_part_name(part), key_part_value(&keys, part, redact))).collect();
             let complete = key.iter().all(|(_, value)| value.is_some());
             let verdict = trace.verdicts.iter().find(|(name, _)| *name == limit.name).map(|(_, verdict)| verdict);
-            let free = trace.places.iter().filter(|(name, _)| *name == limit.name).map(|(_, usage)| u64::from(usage.free())).min();
+            let free = trace.slots.iter().filter(|(name, _)| *name == limit.name).map(|(_, usage)| u64::from(usage.free())).min();
             let answer = match verdict.map(LimitVerdict::granted).or(free.map(|free| free > 0)) {
                 Some(true) => ExplainedLimitResult::Grant,
                 Some(_) if limit.mode == LimitMode::Shadow => ExplainedLimitResult::ShadowRefusal,
@@ -329,7 +329,7 @@ impl ExplainContext<'_> {
                 remaining: verdict.map(LimitVerdict::remaining).or(free),
                 retry_after_s: refusal
                     .and_then(LimitVerdict::retry_after)
-                    .or((free == Some(0)).then_some(PLACE_RETRY_AFTER))
+                    .or((free == Some(0)).then_some(SLOT_RETRY_AFTER))
                     .map(seconds_rounded_up),
                 basis: match (limit.backend, limit.strict) {
                     (LimitBackend::Redis, _) => "node, while Redis decides",

@@ -181,7 +181,7 @@ fn redacted_key(parts: &[KeyPart], values: &[String]) -> Vec<String> {
 pub(super) fn allowance(limit: &Limit) -> String {
     match (limit.fixed_verdict(), limit.concurrent, limit.quota) {
         (Some(verdict), ..) => verdict.allows().to_string(),
-        (_, Some(places), _) => format!("{places} at once"),
+        (_, Some(slots), _) => format!("{slots} at once"),
         (.., Some(quota)) => quota.to_string(),
         _ => limit.rate.to_string(),
     }
@@ -224,9 +224,9 @@ fn usage(node: &Node, limit: &str, values: &[String], now: Instant) -> Result<(L
         here: LimitKeyAtNode { node: site.name.to_string(), region: site.region.to_string(), ..LimitKeyAtNode::default() },
         ..LimitKeyStatus::default()
     };
-    if let Some(places) = limit.concurrent {
-        let here = node.limiter.place_usage(&live.policy, key);
-        status.remaining = places.saturating_sub(here.held.into());
+    if let Some(slots) = limit.concurrent {
+        let here = node.limiter.slot_usage(&live.policy, key);
+        status.remaining = slots.saturating_sub(here.held.into());
         status.here.in_flight = Some(here.held);
         status.here.share = Some(here.allowed);
     } else {

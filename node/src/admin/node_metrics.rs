@@ -77,10 +77,10 @@ pub(crate) fn update_metrics(node: &Node) {
     } else {
         node.telemetry.metrics.remove_series(&RATELIMIT_STORE, |_| true);
     }
-    let places_held = node.limiter.places_held();
+    let slots_held = node.limiter.slots_held();
     for limited in snapshot.limits() {
         if limited.limit.concurrent.is_some() {
-            node.telemetry.metrics.gauge(&RATELIMIT_IN_FLIGHT, &[limited.limit.name.as_str()]).set(places_held(&limited.policy) as f64);
+            node.telemetry.metrics.gauge(&RATELIMIT_IN_FLIGHT, &[limited.limit.name.as_str()]).set(slots_held(&limited.policy) as f64);
         }
         let counts = limited.policy.counts();
         let metrics = LimitMetrics::new(&node.telemetry.metrics, limited.limit.name.as_str(), basis(&limited.limit));

@@ -100,7 +100,7 @@ pub(super) fn limits(args: &Args, context: &CliContext, terminal: &mut Terminal<
             let status = admin.fetch::<LimitKeyStatus>(&format!("/ratelimit/status?limit={}{keys}", percent_encoded(limit)), context)?;
             match (output, status.concurrent) {
                 (OutputFormat::Json, _) => writeln!(terminal.out, "{:#}", status.json)?,
-                (OutputFormat::Text, Some(places)) => write!(terminal.out, "{}", places_text(&status, places))?,
+                (OutputFormat::Text, Some(slots)) => write!(terminal.out, "{}", slots_text(&status, slots))?,
                 (OutputFormat::Text, None) => write!(terminal.out, "{}", usage_text(&status))?,
             }
         }
@@ -240,7 +240,7 @@ fn counters_text(limits: &[LimitReport]) -> String {
         };
         let (allows, burst) = match (&limit.quota, limit.concurrent) {
             (Some(quota), _) => (quota.clone(), "-".into()),
-            (None, Some(places)) => (format!("{places} at once"), "-".into()),
+            (None, Some(slots)) => (format!("{slots} at once"), "-".into()),
             (None, None) => (limit.rate.as_deref().unwrap_or("-").into(), burst_text(limit.burst)),
         };
         [limit.name.clone(), allows, burst, by.to_string(), limit.mode.clone(), requests.granted.to_string(), refused.to_string()]
@@ -333,15 +333,15 @@ fn usage_text(status: &LimitKeyStatus) -> String {
 }
 
 /// Formats the usage of one key of a concurrency limit.
-fn places_text(status: &LimitKeyStatus, places: u64) -> String {
-    let of_all = status.cluster.as_ref().map_or_else(|| "each node counts for itself".to_string(), places_in_cluster);
-    let limit = format!("{}  {places} at once  {}", status.limit, status.key.join(" "));
+fn slots_text(status: &LimitKeyStatus, slots: u64) -> String {
+    let of_all = status.cluster.as_ref().map_or_else(|| "each node counts for itself".to_string(), slots_in_cluster);
+    let limit = format!("{}  {slots} at once  {}", status.limit, status.key.join(" "));
     let here = &status.here;
     let (in_flight, share) = (here.in_flight.unwrap_or_default(), here.share.unwrap_or_default());
     format!("limit    {limit}\nhere     {}: {in_flight} in flight, may have {share}\ncluster  {of_all}\n", here.node)
 }
 
-fn places_in_cluster(account: &LimitKeyAccount) -> String {
+fn slots_in_cluster(account: &LimitKeyAccount) -> String {
     let owner = account.owner.as_deref().unwrap_or("-");
     if let Some(why) = &account.unknown {
         return format!("unknown: {owner} owns the key, and {why}");

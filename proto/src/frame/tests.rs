@@ -41,7 +41,7 @@ fn heap_size(frame: &Frame) -> usize {
         Frame::Limits(message) => {
             message.from.capacity() + message.to.capacity() + message.items.capacity() * size_of::<limits::LimitItem>()
         }
-        Frame::Places(items) => items.capacity() * size_of::<PlaceItem>(),
+        Frame::Slots(items) => items.capacity() * size_of::<SlotItem>(),
         Frame::Beat(_) | Frame::Leave | Frame::Unknown { .. } => 0,
     }
 }
@@ -60,7 +60,7 @@ fn frames_have_these_bytes_in_every_release() {
         (Frame::Purges(Bytes::from_static(b"ab")), &[1, 0, 10, 0, b'a', b'b']),
         (Frame::Ask(LinkAsk { number: 7, request: None }), &[1, 0, 12, 0, 0x08, 7]),
         (Frame::Bans(Bytes::from_static(b"ab")), &[1, 0, 11, 0, b'a', b'b']),
-        (Frame::Places(Vec::new()), &[1, 0, 9, 0]),
+        (Frame::Slots(Vec::new()), &[1, 0, 9, 0]),
         (
             Frame::Limits(LimitMessage { hops_left: 1, to: "b".into(), incarnation: 2, ..LimitMessage::default() }),
             &[1, 0, 6, 0, 1, 0, 1, b'b', 2, 0, 0, 0, 0, 0, 0, 0],

@@ -119,7 +119,7 @@ impl NodePressure {
     /// Gives a new connection one of the slots that an overloaded node keeps for health checks; the result resolves when it has lost the
     /// slot. If all are taken, the oldest connection loses its slot, because otherwise callers that send nothing would keep health checks
     /// out.
-    pub(crate) fn take_spare_place(&self) -> oneshot::Receiver<()> {
+    pub(crate) fn take_spare_slot(&self) -> oneshot::Receiver<()> {
         let (place, lost) = oneshot::channel();
         let mut places = lock(&self.spare_connections);
         places.retain(|place| !place.is_closed());
@@ -163,11 +163,11 @@ mod tests {
     #[test]
     fn only_the_oldest_spare_connection_makes_room_and_only_if_there_is_none() {
         let pressure = NodePressure::default();
-        let mut places: Vec<_> = (0..SPARE_CONNECTIONS_MAX).map(|_| pressure.take_spare_place()).collect();
+        let mut places: Vec<_> = (0..SPARE_CONNECTIONS_MAX).map(|_| pressure.take_spare_slot()).collect();
         places.pop();
-        places.push(pressure.take_spare_place());
+        places.push(pressure.take_spare_slot());
         assert_eq!(places[0].try_recv(), Err(TryRecvError::Empty));
-        places.push(pressure.take_spare_place());
+        places.push(pressure.take_spare_slot());
         assert_eq!((places[0].try_recv(), places[1].try_recv()), (Err(TryRecvError::Closed), Err(TryRecvError::Empty)));
     }
 }

@@ -50,7 +50,6 @@ mod missing_peers;
 mod mutual_view;
 mod own_info;
 mod peer_handler;
-mod place_messages;
 mod problems;
 mod purge_messages;
 mod queue_orders;
@@ -62,6 +61,7 @@ mod rotation;
 mod secret_copy;
 mod seeds;
 mod session_refreshes;
+mod slot_messages;
 mod start_error;
 mod suspect_endpoints;
 mod ticket_sync;
@@ -95,7 +95,7 @@ use crate::{
 };
 use actors::{
     credentials::api_keys::ApiKeyRegistry,
-    limiter::{Limiter, PlaceSync, RemoteDecisions},
+    limiter::{Limiter, RemoteDecisions, SlotSync},
     overload::RegionLoad,
     runtime::{
         background_task,
@@ -203,7 +203,7 @@ pub struct ClusterNode {
     has_purging_peers: AtomicBool,
     other_caches: Mutex<cluster::purges::OtherCaches>,
     remote_decisions: RemoteDecisions,
-    place_sync: Mutex<PlaceSync>,
+    slot_sync: Mutex<SlotSync>,
     /// The number of peers that were stored on disk when this node started, and the time of that start.
     known_at_start: (usize, Instant),
     remembered: Mutex<RememberedPeers>,
@@ -356,7 +356,7 @@ impl ClusterNode {
             has_purging_peers: AtomicBool::new(false),
             other_caches: Mutex::default(),
             remote_decisions: RemoteDecisions::new(node_config.name.clone(), node_config.region.clone()),
-            place_sync: Mutex::new(PlaceSync::new(limiter, &node_config.name, stored_peers.len(), world.now())),
+            slot_sync: Mutex::new(SlotSync::new(limiter, &node_config.name, stored_peers.len(), world.now())),
             known_at_start: (stored_peers.len(), world.now()),
             remembered: Mutex::new(RememberedPeers::new(stored_peers, world.now())),
             is_linked: AtomicBool::new(false),

@@ -9,7 +9,7 @@ use crate::{
 };
 use actors::limiter::{KeyHash, Limiter};
 use api::limits::{LimitKeyAccount, LimitKeyInOtherRegion, LimitKeyInOwnRegion};
-use cluster::limits::{AccountStatus, KeyOwners, LimitKey, QuotaAccount, place_account::PlaceAccount};
+use cluster::limits::{AccountStatus, KeyOwners, LimitKey, QuotaAccount, slot_account::SlotAccount};
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -46,7 +46,7 @@ impl LimitUsage {
         let part = self.cluster_node.as_ref()?;
         let subject = self.limiter.limit_key(&live.policy, key);
         if live.limit.concurrent.is_some() {
-            return Some((subject, part.place_sync().other_owner(key).unwrap_or(part.node_name()).clone()));
+            return Some((subject, part.slot_sync().other_owner(key).unwrap_or(part.node_name()).clone()));
         }
         let mut owners = KeyOwners::new(part.node_name().clone(), part.region().clone());
         owners.apply_view(&part.membership().view(), now);
@@ -74,7 +74,7 @@ impl LimitUsage {
         if let Some(part) = &self.cluster_node
             && self.limiter.is_concurrent(&subject)
         {
-            return account_of_places(part.place_sync().account(subject));
+            return account_of_slots(part.slot_sync().account(subject));
         }
         if let Ok(account) = self.limiter.quota_account(&subject) {
             return account_of_quota(account.as_ref());
@@ -110,11 +110,11 @@ fn unknown_account(why: String) -> LimitKeyAccount {
 }
 
 /// Converts the owning node's counts for a concurrency limit's key for the admin API. `account` is `None` for an idle key.
-fn account_of_places(account: Option<&PlaceAccount>) -> LimitKeyAccount {
+fn account_of_slots(account: Option<&SlotAccount>) -> LimitKeyAccount {
     LimitKeyAccount {
-        in_flight: Some(account.map_or(0, PlaceAccount::held)),
-        nodes: Some(account.map_or(0, PlaceAccount::holders)),
-        divided: Some(account.is_some_and(PlaceAccount::is_divided)),
+        in_flight: Some(account.map_or(0, SlotAccount::held)),
+        nodes: Some(account.map_or(0, SlotAccount::holders)),
+        divided: Some(account.is_some_and(SlotAccount::is_divided)),
         ..LimitKeyAccount::default()
     }
 }

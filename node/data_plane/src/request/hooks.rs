@@ -14,7 +14,7 @@ use crate::{
             conditions::ExpressionUse,
             identify::{self, MatchedRequest, PendingIdentity},
             limits::{KeyInputs, LimitResult},
-            places::PlaceVerdict,
+            slots::SlotVerdict,
         },
         head::CheckedRequest,
         rejection::{CredentialRefusal, Rejection},
@@ -211,7 +211,7 @@ pub trait AdmitHooks {
     fn overload_refused(&mut self, _service: &Arc<LiveService>, _importance: Importance, _is_enforced: bool) {}
 
     /// Takes a slot of a concurrency limit.
-    fn take_place(&mut self, check: &LimitCheck<'_>) -> PlaceVerdict;
+    fn take_slot(&mut self, check: &LimitCheck<'_>) -> SlotVerdict;
 
     /// Charges a request to its rate limits. `None` where another node or a store has to decide.
     fn take_from_limits(&mut self, takes: &[LimitCheck<'_>]) -> Option<Decision>;

@@ -8,7 +8,7 @@ use actors::{
         identity::Identity,
         token_verifier::TokenRefusal,
     },
-    limiter::{Decision, LimitCheck, LimitVerdict, PlaceUsage},
+    limiter::{Decision, LimitCheck, LimitVerdict, SlotUsage},
     overload::Verdict,
 };
 use cluster::bans::subject_text;
@@ -23,7 +23,7 @@ use data_plane::{
     protocol::{field_values::seconds_rounded_up, incoming_body::IncomingBody},
     request::{
         AdmitHooks, CheckedRequest, CredentialRefusal, ExpressionUse, GRANTED, KeyInputs, LimitResult, MatchedRequest, PendingIdentity,
-        PlaceVerdict, Rejection, features::cache::AcceptedCaller,
+        Rejection, SlotVerdict, features::cache::AcceptedCaller,
     },
     telemetry::request_id::RequestId,
 };
@@ -62,7 +62,7 @@ pub(super) struct DecisionTrace {
     pub(super) rules: Vec<ExplainedRule>,
     pub(super) exempt: Vec<LimitName>,
     pub(super) verdicts: Vec<(LimitName, LimitVerdict)>,
-    pub(super) places: Vec<(LimitName, PlaceUsage)>,
+    pub(super) slots: Vec<(LimitName, SlotUsage)>,
 }
 
 impl DecisionTrace {
@@ -255,10 +255,10 @@ impl AdmitHooks for ExplainHooks<'_> {
         verdict
     }
 
-    fn take_place(&mut self, check: &LimitCheck<'_>) -> PlaceVerdict {
-        let usage = self.context.limiter.place_usage(check.policy, check.key);
-        self.trace.places.push((check.policy.name().clone(), usage));
-        if usage.free() > 0 { PlaceVerdict::Free } else { PlaceVerdict::Full }
+    fn take_slot(&mut self, check: &LimitCheck<'_>) -> SlotVerdict {
+        let usage = self.context.limiter.slot_usage(check.policy, check.key);
+        self.trace.slots.push((check.policy.name().clone(), usage));
+        if usage.free() > 0 { SlotVerdict::Free } else { SlotVerdict::Full }
     }
 
     fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {

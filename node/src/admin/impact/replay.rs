@@ -25,7 +25,7 @@ use data_plane::{
     protocol::{head_checks::ExtendedConnect, request_target::query_values},
     request::{
         Admission, AdmitHooks, Arrival, CheckedRequest, EarlyAnswer, ExpressionUse, ForeseenChecks, LimitResult, MatchedRequest,
-        PendingIdentity, PlaceVerdict, Rejection, ResolvedAction, admit,
+        PendingIdentity, Rejection, ResolvedAction, SlotVerdict, admit,
         connection::ConnectionInfo,
         foresee_checks,
         sampling::{hidden_condition, hides_parameter},
@@ -292,9 +292,9 @@ impl AdmitHooks for ReplayHooks<'_> {
         }
     }
 
-    fn take_place(&mut self, check: &LimitCheck<'_>) -> PlaceVerdict {
+    fn take_slot(&mut self, check: &LimitCheck<'_>) -> SlotVerdict {
         self.steps.limits.push(check.policy.name().clone());
-        PlaceVerdict::Free
+        SlotVerdict::Free
     }
 
     /// Records which limits count the replayed request, but takes no tokens. Returning `None` leaves the decision to

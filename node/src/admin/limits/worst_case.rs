@@ -26,8 +26,8 @@ impl ClusterSize {
 
     pub(super) fn worst_case(self, limit: &Limit) -> LimitWorstCase {
         let Self { nodes, regions } = self;
-        if let Some(places) = limit.concurrent {
-            return self.worst_case_at_once(places, limit.scope);
+        if let Some(slots) = limit.concurrent {
+            return self.worst_case_at_once(slots, limit.scope);
         }
         let once = (1, 1);
         let each = (nodes, 1);
@@ -65,11 +65,11 @@ impl ClusterSize {
 
     /// Computes the most requests that a concurrency limit admits at once, with and without network partitions. Each group of nodes that
     /// reach each other admits the limit, plus one request for each node of the group after the first.
-    fn worst_case_at_once(self, places: u64, scope: LimitScope) -> LimitWorstCase {
+    fn worst_case_at_once(self, slots: u64, scope: LimitScope) -> LimitWorstCase {
         let Self { nodes, regions } = self;
         let in_groups = |groups: u64| {
             let groups = if scope == LimitScope::Node { nodes } else { groups };
-            format!("{} at once", groups * places + nodes - groups)
+            format!("{} at once", groups * slots + nodes - groups)
         };
         LimitWorstCase {
             nodes,
@@ -78,7 +78,7 @@ impl ClusterSize {
             regions_apart: in_groups(regions),
             regions_lost: in_groups(regions),
             nodes_apart: in_groups(nodes),
-            burst: places * nodes,
+            burst: slots * nodes,
         }
     }
 }

@@ -258,7 +258,7 @@ impl Issuer {
             state.wanted_ids.extend(id.map(str::to_string));
             state.begun + 1
         };
-        let _place = WaitingPlace(&remote.waiting);
+        let _place = WaitingSlot(&remote.waiting);
         if remote.waiting.fetch_add(1, Relaxed) >= WAITING_MAX {
             return KeyWait::Failed;
         }
@@ -301,9 +301,9 @@ impl Issuer {
 }
 
 /// A request's slot among those that wait for a token issuer's signing keys. Dropping it frees the slot, also if the caller disconnects.
-struct WaitingPlace<'a>(&'a AtomicUsize);
+struct WaitingSlot<'a>(&'a AtomicUsize);
 
-impl Drop for WaitingPlace<'_> {
+impl Drop for WaitingSlot<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }

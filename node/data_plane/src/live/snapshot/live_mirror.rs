@@ -25,7 +25,7 @@ pub(crate) type LiveMirrors = Vec<Arc<LiveMirror>>;
 
 pub struct LiveMirror {
     pub(crate) config: Mirror,
-    pub(crate) places: Arc<Semaphore>,
+    pub(crate) slots: Arc<Semaphore>,
     route: RouteId,
     since: Instant,
     /// The counts of mirrored requests by result. Each pair has the node's metric counter, and this mirror's own count since the time in
@@ -52,7 +52,7 @@ impl LiveMirror {
         let counter = |result: &str| shared.metrics.counter(&MIRROR_COPIES, &[route.id.as_str(), config.service.as_str(), result]);
         Self {
             config: config.clone(),
-            places: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
             route: route.id.clone(),
             since: shared.now,
             results: CopyResult::ALL.map(|result| (counter(result.as_str()), AtomicU64::new(0))),

@@ -31,7 +31,7 @@ pub(super) enum ClusterTask {
     Course,
     Memory,
     News,
-    Places,
+    Slots,
     Cache,
 }
 
@@ -46,7 +46,7 @@ impl ClusterTask {
         Self::Course,
         Self::Memory,
         Self::News,
-        Self::Places,
+        Self::Slots,
         Self::Cache,
     ];
 
@@ -61,7 +61,7 @@ impl ClusterTask {
             Self::Course => "course",
             Self::Memory => "memory",
             Self::News => "news",
-            Self::Places => "places",
+            Self::Slots => "places",
             Self::Cache => "cache",
         }
     }
@@ -98,7 +98,7 @@ impl BackgroundTask for ClusterBackgroundTask {
                     never = cluster_node.share_ticket_keys() => match never {},
                 },
                 ClusterTask::News => tokio::join!(cluster_node.publish_own_info(), cluster_node.report_suspect_endpoints()).0,
-                ClusterTask::Places => cluster_node.sync_places().await,
+                ClusterTask::Slots => cluster_node.sync_slots().await,
                 ClusterTask::Cache => match tokio::join!(cluster_node.spread_purges(), cluster_node.connect_cache_peers()).0 {},
             }
         })
@@ -121,7 +121,7 @@ impl BackgroundTask for ClusterBackgroundTask {
                 json!({ "peers": cluster_node.store.peers().len(), "trouble": trouble })
             }
             ClusterTask::News => json!({ "state": cluster_node.state().name() }),
-            ClusterTask::Places => json!({ "nodes": cluster_node.place_sync().member_count() }),
+            ClusterTask::Slots => json!({ "nodes": cluster_node.slot_sync().member_count() }),
             ClusterTask::Cache => json!({ "peers": cluster_node.cache_peer_count() }),
         }
     }

@@ -55,7 +55,7 @@ impl PeerHandler for ClusterPeerHandler {
             Frame::Leave => cluster_node.gossip.peer_left(&from.node, from.generation),
             Frame::Limits(message) => cluster_node.receive_limit_message(from, message),
             Frame::Load(bytes) => cluster_node.receive_load(from, &bytes),
-            Frame::Places(items) => cluster_node.receive_places(from, items),
+            Frame::Slots(items) => cluster_node.receive_slots(from, items),
             Frame::Purges(bytes) => cluster_node.receive_purges(from, &bytes),
             Frame::Bans(bytes) => cluster_node.receive_bans(from, &bytes),
             Frame::Records { root, batch } => cluster_node.receive_batch(from, root, batch),

@@ -412,7 +412,7 @@ fn usage(
     }
     let counted = keys.limit_key(limited)?;
     let (remaining, reset) = if limit.concurrent.is_some() {
-        (limit.burst.saturating_sub(environment.limiter.place_usage(&limited.policy, counted).held.into()), Duration::ZERO)
+        (limit.burst.saturating_sub(environment.limiter.slot_usage(&limited.policy, counted).held.into()), Duration::ZERO)
     } else {
         let decision = environment.limiter.peek(&[LimitCheck { policy: &limited.policy, key: counted, cost: 1 }], now);
         let verdict = decision.verdicts().next()?;

@@ -15,8 +15,8 @@ use crate::{
         admit::{
             identify::{self, PendingIdentity},
             limits::{KeyInputs, LimitDeciders, LimitResult},
-            places::PlaceVerdict,
             pressure,
+            slots::SlotVerdict,
         },
         context::RequestContext,
         features::bodies,
@@ -275,12 +275,12 @@ impl AdmitHooks for RequestContext {
         }
     }
 
-    fn take_place(&mut self, check: &LimitCheck<'_>) -> PlaceVerdict {
-        let Some(place) = self.environment().limiter.take_place(check) else {
+    fn take_slot(&mut self, check: &LimitCheck<'_>) -> SlotVerdict {
+        let Some(slot) = self.environment().limiter.take_slot(check) else {
             check.policy.count_decision(check.key, false);
-            return PlaceVerdict::Full;
+            return SlotVerdict::Full;
         };
-        PlaceVerdict::Taken(place)
+        SlotVerdict::Taken(slot)
     }
 
     fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {

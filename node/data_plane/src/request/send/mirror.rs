@@ -153,9 +153,9 @@ fn target(mirror: &Arc<LiveMirror>, forward: &PreparedForward<'_>, size: usize, 
     if !environment.pressure.load().is_calm() || present.load.is_limiting() || to.service.load.is_limiting() {
         return Err(CopyResult::Overload);
     }
-    let place = mirror.places.clone().try_acquire_owned().map_err(|_| CopyResult::Full)?;
+    let slot = mirror.slots.clone().try_acquire_owned().map_err(|_| CopyResult::Full)?;
     let memory = environment.copies.memory.reserve(size).ok_or(CopyResult::Full)?;
-    Ok(Target { mirror: mirror.clone(), to, _held: (place, memory) })
+    Ok(Target { mirror: mirror.clone(), to, _held: (slot, memory) })
 }
 
 fn copied_request(

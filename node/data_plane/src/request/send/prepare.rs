@@ -58,8 +58,8 @@ pub(in crate::request) fn action<'a>(
     body: IncomingBody,
     context: &mut RequestContext,
 ) -> PreparedAction<'a> {
-    let AdmittedRequest { live_route: live, places, limit_result, action, .. } = admitted;
-    context.attempts.places = places.confirm(live);
+    let AdmittedRequest { live_route: live, slots, limit_result, action, .. } = admitted;
+    context.attempts.slots = slots.confirm(live);
     context.report.remaining = limit_result.remaining();
     match action {
         ResolvedAction::Respond(_) if live.route.enqueue.is_some() => PreparedAction::QueueStatus,

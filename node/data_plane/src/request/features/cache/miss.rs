@@ -253,7 +253,7 @@ impl<'a> Miss<'a> {
         let (reply, replied) = oneshot::channel();
         tokio::spawn(fetch.run(Arc::clone(&self.context.snapshot), reply));
         let FetchReply { fetched, mut attempts } = replied.await.map_err(|_| Rejection::BadGateway)?;
-        attempts.places = std::mem::take(&mut self.context.attempts.places);
+        attempts.slots = std::mem::take(&mut self.context.attempts.slots);
         self.context.attempts = attempts;
         match fetched {
             Ok(Fetched::Whole { response, is_revalidated, not_stored }) => {

@@ -21,7 +21,7 @@ use crate::{
     telemetry::{otlp::CallPurpose, request_id::RequestId},
 };
 use actors::{
-    limiter::Place,
+    limiter::Slot,
     service::{EndpointVerdict, choice::Affinity},
 };
 use config::{QueueDelivery, format_duration};
@@ -62,7 +62,7 @@ enum Answer {
 impl Delivery {
     /// Attempts one delivery. `place` is `None` if the message has expired. Returns the entry, the outcome and the delay before a first
     /// retry.
-    pub(super) async fn run(self, mut entry: Entry, place: Option<Place>) -> (Entry, Outcome, Duration) {
+    pub(super) async fn run(self, mut entry: Entry, place: Option<Slot>) -> (Entry, Outcome, Duration) {
         let outcome = self.outcome(&mut entry, place).await;
         (entry, outcome, self.settings().backoff)
     }
@@ -71,7 +71,7 @@ impl Delivery {
         self.live.config.deliver.as_ref().expect("only such a queue delivers")
     }
 
-    async fn outcome(&self, entry: &mut Entry, place: Option<Place>) -> Outcome {
+    async fn outcome(&self, entry: &mut Entry, place: Option<Slot>) -> Outcome {
         let at = entry.at;
         let queue = &self.queue;
         let settings = self.settings();

@@ -7,7 +7,7 @@ use crate::{
     request::environment::RequestEnvironment,
 };
 use actors::{
-    limiter::{LimitCheck, Place},
+    limiter::{LimitCheck, Slot},
     overload::Verdict,
 };
 use cluster::BoxFuture;
@@ -191,15 +191,15 @@ impl Deliverer {
             let Some(memory) = self.environment.bodies.memory.reserve_for_body(next.length, next.length).zip(share.ok()) else {
                 return Some(ASK_AGAIN);
             };
-            let place = match (!is_expired).then(|| admit(live, &self.environment, now)).transpose() {
-                Ok(place) => place,
+            let slot = match (!is_expired).then(|| admit(live, &self.environment, now)).transpose() {
+                Ok(slot) => slot,
                 Err(wait) => return Some(wait),
             };
             let environment = self.environment.clone();
             let queue = self.queue.clone();
             let entry = self.schedule.take()?;
             let delivery = Delivery { environment, snapshot: snapshot.clone(), live: live.clone(), queue, _memory: memory };
-            self.deliveries.spawn(delivery.run(entry, place));
+            self.deliveries.spawn(delivery.run(entry, slot));
         }
         None
     }
@@ -207,13 +207,13 @@ impl Deliverer {
 
 /// Admits one delivery from a queue: takes a slot of its concurrency limit (`at_once`) and a token of its rate limit (`rate`). The error
 /// says when to ask again.
-fn admit(live: &LiveQueue, environment: &RequestEnvironment, now: Instant) -> Result<Place, Duration> {
+fn admit(live: &LiveQueue, environment: &RequestEnvironment, now: Instant) -> Result<Slot, Duration> {
     fn check(limit: &LiveLimit) -> LimitCheck<'_> {
         let mut key = limit.policy.key_hasher();
         key.value(limit.limit.name.as_str().as_bytes());
         LimitCheck { policy: &limit.policy, key: key.finish(), cost: 1 }
     }
-    let place = environment.limiter.take_place(&check(&live.route.concurrent_limits[0])).ok_or(ASK_AGAIN)?;
+    let slot = environment.limiter.take_slot(&check(&live.route.concurrent_limits[0])).ok_or(ASK_AGAIN)?;
     let service = &live.service().service;
     let random = || environment.world.random_u64();
     // As another caller each time, so that a share of the deliveries passes, and not all or none.
@@ -225,6 +225,6 @@ fn admit(live: &LiveQueue, environment: &RequestEnvironment, now: Instant) -> Re
         Some(decision) if !decision.is_granted() => {
             Err(decision.retry_after().unwrap_or(ASK_AGAIN).clamp(Duration::from_millis(1), RECOVERY))
         }
-        _ => Ok(place),
+        _ => Ok(slot),
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     live::snapshot::LiveService,
     outbound::{request_body::UploadStatus, upstream::Upstream},
-    request::{HeldPlaces, response_body::ResponseError},
+    request::{HeldSlots, response_body::ResponseError},
     telemetry::{
         access_log::{AttemptOutcome, AttemptRecord},
         metrics::RetryResult,
@@ -33,7 +33,7 @@ pub(crate) struct Attempts {
     /// Counts the request against the service's `max_requests`.
     pub(super) permit: Option<Permit>,
     /// The slots that the request holds in its concurrency limits, also on a route that does not forward.
-    pub(crate) places: HeldPlaces,
+    pub(crate) slots: HeldSlots,
     /// The service that the request goes to. Also set if no endpoint was available.
     pub(crate) service: Option<Arc<LiveService>>,
     pub(crate) last: Option<EndpointAttempt>,
@@ -70,7 +70,7 @@ pub(crate) struct EndpointAttempt {
 /// Counts a request as in flight at its limits, its service and its endpoint until it is dropped.
 pub(crate) struct InFlightGuard {
     _permit: Option<Permit>,
-    _places: HeldPlaces,
+    _slots: HeldSlots,
     in_flight: Option<InFlightRequest>,
 }
 
@@ -181,7 +181,7 @@ impl Attempts {
     pub(crate) fn take_in_flight(&mut self) -> InFlightGuard {
         InFlightGuard {
             _permit: self.permit.take(),
-            _places: std::mem::take(&mut self.places),
+            _slots: std::mem::take(&mut self.slots),
             in_flight: self.last.as_mut().and_then(|attempt| attempt.in_flight.take()),
         }
     }

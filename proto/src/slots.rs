@@ -1,4 +1,4 @@
-//! Items that nodes exchange about concurrency limits, sent as [`Frame::Places`](crate::frame::Frame::Places).
+//! Items that nodes exchange about concurrency limits, sent as [`Frame::Slots`](crate::frame::Frame::Slots).
 //!
 //! Each item names its sender and its recipient, so that a node which forwards between regions can put those of many nodes into one frame.
 //!
@@ -11,7 +11,7 @@
 //! | 1, 1 | whether the key is divided, and a reserved byte |
 //! | 8 × 4 | the numbers of the body, and zeros after them |
 //!
-//! All numbers are little-endian. `cluster::limits::place_account` defines what they mean.
+//! All numbers are little-endian. `cluster::limits::slot_account` defines what they mean.
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
 
@@ -24,26 +24,26 @@ pub const ITEMS_MAX: usize = 1_024;
 pub const UNRESTRICTED: u32 = u32::MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PlaceItem {
+pub struct SlotItem {
     pub from: u64,
     pub to: u64,
     pub hops_left: u8,
     /// Identifies a key of a concurrency limit by two parts of a hash of the limit's name and the key's values.
     pub key: (u64, u32),
-    pub body: PlaceBody,
+    pub body: SlotBody,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PlaceBody {
+pub enum SlotBody {
     /// Announces that the sender enforces concurrency limits, and may coordinate (own) their keys. The item's key has no meaning.
     Presence,
-    Report(PlaceReport),
-    Grant(PlaceGrant),
+    Report(SlotReport),
+    Grant(SlotGrant),
 }
 
 /// A node's use of one key of a concurrency limit, as reported to the node that coordinates the key (its owner).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct PlaceReport {
+pub struct SlotReport {
     /// The concurrency limit that applied to the node's last request for this key; 0 if it had none.
     pub limit: u32,
     /// The number of the node's requests in flight for this key of the concurrency limit.
@@ -58,12 +58,12 @@ pub struct PlaceReport {
     pub refused: u32,
     /// The share of the concurrency limit that is in force at the reporting node. Its `number` is 0 if it was granted by another node than
     /// the one that coordinates the key now (its owner).
-    pub grant: PlaceGrant,
+    pub grant: SlotGrant,
 }
 
 /// The share of a concurrency limit that the node which coordinates a key (its owner) grants to one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PlaceGrant {
+pub struct SlotGrant {
     /// The node's share of the concurrency limit: it admits a request while it has fewer than this in flight.
     pub share: u32,
     /// Identifies this grant of a node's share of a concurrency limit. It changes whenever the share rises.
@@ -72,20 +72,20 @@ pub struct PlaceGrant {
     pub is_divided: bool,
 }
 
-impl Default for PlaceGrant {
+impl Default for SlotGrant {
     fn default() -> Self {
         Self { share: UNRESTRICTED, number: 0, is_divided: false }
     }
 }
 
-impl PlaceItem {
+impl SlotItem {
     pub(crate) fn write(&self, into: &mut BytesMut) {
         let (kind, report) = match self.body {
-            PlaceBody::Presence => (1, PlaceReport::default()),
-            PlaceBody::Report(report) => (2, report),
-            PlaceBody::Grant(grant) => (3, PlaceReport { grant, ..PlaceReport::default() }),
+            SlotBody::Presence => (1, SlotReport::default()),
+            SlotBody::Report(report) => (2, report),
+            SlotBody::Grant(grant) => (3, SlotReport { grant, ..SlotReport::default() }),
         };
-        let PlaceReport { limit, held, lasting, wanted, admitted, refused, grant } = report;
+        let SlotReport { limit, held, lasting, wanted, admitted, refused, grant } = report;
         [self.from, self.to, self.key.0].into_iter().for_each(|number| into.put_u64_le(number));
         into.put_u32_le(self.key.1);
         into.put_slice(&[kind, self.hops_left, grant.is_divided.into(), 0]);
@@ -105,11 +105,11 @@ impl PlaceItem {
         let (from, to, key) = (rest.get_u64_le(), rest.get_u64_le(), (rest.get_u64_le(), rest.get_u32_le()));
         let [kind, hops_left, is_divided, _] = rest.get_u32_le().to_le_bytes();
         let [share, number, limit, held, lasting, wanted, admitted, refused] = std::array::from_fn(|_| rest.get_u32_le());
-        let grant = PlaceGrant { share, number, is_divided: is_divided != 0 };
+        let grant = SlotGrant { share, number, is_divided: is_divided != 0 };
         let body = match kind {
-            1 => PlaceBody::Presence,
-            2 => PlaceBody::Report(PlaceReport { limit, held, lasting, wanted, admitted, refused, grant }),
-            3 => PlaceBody::Grant(grant),
+            1 => SlotBody::Presence,
+            2 => SlotBody::Report(SlotReport { limit, held, lasting, wanted, admitted, refused, grant }),
+            3 => SlotBody::Grant(grant),
             _ => return None,
         };
         Some(Self { from, to, hops_left, key, body })
@@ -120,11 +120,11 @@ impl PlaceItem {
 mod tests {
     use super::*;
 
-    const GRANT: PlaceGrant = PlaceGrant { share: 6, number: 7, is_divided: true };
-    const REPORT: PlaceReport = PlaceReport { limit: 8, held: 9, lasting: 10, wanted: 11, admitted: 12, refused: 13, grant: GRANT };
+    const GRANT: SlotGrant = SlotGrant { share: 6, number: 7, is_divided: true };
+    const REPORT: SlotReport = SlotReport { limit: 8, held: 9, lasting: 10, wanted: 11, admitted: 12, refused: 13, grant: GRANT };
 
-    fn written(bodies: &[PlaceBody]) -> (Vec<PlaceItem>, BytesMut) {
-        let items: Vec<_> = bodies.iter().map(|body| PlaceItem { from: 1, to: 2, hops_left: 5, key: (3, 4), body: *body }).collect();
+    fn written(bodies: &[SlotBody]) -> (Vec<SlotItem>, BytesMut) {
+        let items: Vec<_> = bodies.iter().map(|body| SlotItem { from: 1, to: 2, hops_left: 5, key: (3, 4), body: *body }).collect();
         let mut bytes = BytesMut::new();
         items.iter().for_each(|item| item.write(&mut bytes));
         (items, bytes)
@@ -133,15 +133,15 @@ mod tests {
     #[test]
     fn a_report_has_these_bytes_in_every_release() {
         let words = [1_u32, 0, 2, 0, 3, 0, 4, 0x01_05_02, 6, 7, 8, 9, 10, 11, 12, 13];
-        assert_eq!(written(&[PlaceBody::Report(REPORT)]).1[..], words.map(u32::to_le_bytes).concat());
+        assert_eq!(written(&[SlotBody::Report(REPORT)]).1[..], words.map(u32::to_le_bytes).concat());
     }
 
     #[test]
     fn items_are_read_as_written_and_unknown_kinds_are_skipped() {
-        let (items, mut bytes) = written(&[PlaceBody::Presence, PlaceBody::Report(REPORT), PlaceBody::Grant(GRANT)]);
-        assert_eq!(PlaceItem::read_all(&bytes).as_ref(), Some(&items));
-        assert_eq!(PlaceItem::read_all(&bytes[1..]), None);
+        let (items, mut bytes) = written(&[SlotBody::Presence, SlotBody::Report(REPORT), SlotBody::Grant(GRANT)]);
+        assert_eq!(SlotItem::read_all(&bytes).as_ref(), Some(&items));
+        assert_eq!(SlotItem::read_all(&bytes[1..]), None);
         bytes[28] = 99;
-        assert_eq!(PlaceItem::read_all(&bytes).as_deref(), Some(&items[1..]));
+        assert_eq!(SlotItem::read_all(&bytes).as_deref(), Some(&items[1..]));
     }
 }

@@ -1,6 +1,6 @@
 //! Enforces concurrency limits across the cluster. It reports this node's requests in flight to the node that coordinates each key (its
 //! owner), applies the shares that owners grant, and tracks all nodes' usage of the keys that this node owns.
-//! `cluster::limits::place_account` computes the shares.
+//! `cluster::limits::slot_account` computes the shares.
 //!
 //! Each key has one owner in the whole cluster. Only members that announce that they enforce concurrency limits can be owners, so a node of
 //! an earlier release, or one without such a limit, is never asked. Counters are sampled periodically, not on every change: a request that
@@ -14,8 +14,8 @@ use super::{HOPS_MAX, Limiter, key::KeyHash};
 use cluster::{
     limits::{
         LimitKey,
-        place_account::{EXACT, ITEMS_MAX, PlaceAccount, PlaceBody, PlaceItem, REPEAT_INTERVAL, SILENCE_MAX},
         placement::member_id,
+        slot_account::{EXACT, ITEMS_MAX, REPEAT_INTERVAL, SILENCE_MAX, SlotAccount, SlotBody, SlotItem},
     },
     member::{ClusterView, MemberLiveness},
 };
@@ -26,8 +26,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often nodes exchange the state of concurrency limits: the time between two calls of [`PlaceSync::round`].
-pub const PLACE_ROUND_INTERVAL: Duration = Duration::from_millis(20);
+/// How often nodes exchange the state of concurrency limits: the time between two calls of [`SlotSync::round`].
+pub const SLOT_ROUND_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The most concurrency limit keys that this node counts together with other nodes. It counts further ones alone.
 const KEYS_MAX: usize = 65_536;
@@ -48,7 +48,7 @@ const PEERS_HEARD_WITHIN: Duration = Duration::from_secs(5);
 /// announced that they take part in sharing concurrency limits.
 const GATHERED_WITHIN: Duration = Duration::from_millis(1_500);
 
-pub struct PlaceSync {
+pub struct SlotSync {
     own_id: u64,
     view_version: Option<u64>,
     /// The other members that have not left, by their ids.
@@ -57,26 +57,26 @@ pub struct PlaceSync {
     /// The ids of the nodes that share concurrency limits, including this one.
     members: BTreeSet<u64>,
     keys: BTreeMap<KeyHash, ReportedKey>,
-    accounts: BTreeMap<KeyHash, PlaceAccount>,
+    accounts: BTreeMap<KeyHash, SlotAccount>,
     /// The concurrency limit keys and accounts that the next round of reports checks. All are checked at `repeats_at`.
     changing_keys: BTreeSet<KeyHash>,
     changing_accounts: BTreeSet<KeyHash>,
     repeats_at: Instant,
     claims_room: usize,
     /// The messages about concurrency limits that have no next hop yet, each with the peer that forwarded it, if any.
-    outgoing: Vec<(PlaceItem, Option<Arc<str>>)>,
-    queues: BTreeMap<Arc<str>, VecDeque<PlaceItem>>,
+    outgoing: Vec<(SlotItem, Option<Arc<str>>)>,
+    queues: BTreeMap<Arc<str>, VecDeque<SlotItem>>,
     /// How many nodes shared concurrency limits before this node restarted, and until when it expects to hear from them.
     expected: (u32, Instant),
     /// How many live nodes may share concurrency limits, and until when this node waits for them to announce themselves.
     gathering: (usize, Instant),
 }
 
-impl PlaceSync {
+impl SlotSync {
     /// Starts sharing concurrency limits. `remembered` is the number of other nodes that this one knew before it was started.
     pub fn new(limiter: &Limiter, own_name: &str, remembered: usize, now: Instant) -> Self {
         let (own_id, nodes) = (member_id(own_name), u32::try_from(remembered + 1).unwrap_or(u32::MAX));
-        limiter.places.set_expected_nodes(nodes);
+        limiter.slots.set_expected_nodes(nodes);
         Self {
             own_id,
             view_version: None,
@@ -97,16 +97,16 @@ impl PlaceSync {
     }
 
     /// Applies the messages about concurrency limits that `peer` has sent. Those for other members are forwarded in the next round.
-    pub fn receive(&mut self, limiter: &Limiter, peer: &Arc<str>, items: Vec<PlaceItem>, now: Instant) {
+    pub fn receive(&mut self, limiter: &Limiter, peer: &Arc<str>, items: Vec<SlotItem>, now: Instant) {
         for item in items {
             if item.to != self.own_id {
                 if self.outgoing.len() < CLAIMS_MAX
                     && let Some(hops_left) = item.hops_left.min(HOPS_MAX).checked_sub(1)
                 {
-                    self.outgoing.push((PlaceItem { hops_left, ..item }, Some(Arc::clone(peer))));
+                    self.outgoing.push((SlotItem { hops_left, ..item }, Some(Arc::clone(peer))));
                 }
             } else if self.names.contains_key(&item.from) {
-                if item.body == PlaceBody::Presence || self.members.contains(&item.from) {
+                if item.body == SlotBody::Presence || self.members.contains(&item.from) {
                     self.heard_at.insert(item.from, now);
                 }
                 self.apply(limiter, item, now);
@@ -123,21 +123,21 @@ impl PlaceSync {
         has_limits: bool,
         next_hops: impl Fn(&Arc<str>) -> Vec<Arc<str>>,
         now: Instant,
-    ) -> Vec<(Arc<str>, Vec<PlaceItem>)> {
+    ) -> Vec<(Arc<str>, Vec<SlotItem>)> {
         if self.update_members(view, now) || now >= self.repeats_at {
             self.repeats_at = now + REPEAT_INTERVAL;
             self.changing_keys = self.keys.keys().copied().collect();
             self.changing_accounts = self.accounts.keys().copied().collect();
-            self.claims_room = CLAIMS_MAX.saturating_sub(self.accounts.values().map(PlaceAccount::claim_count).sum());
+            self.claims_room = CLAIMS_MAX.saturating_sub(self.accounts.values().map(SlotAccount::claim_count).sum());
             for member in view.alive().filter(|member| has_limits && member.name != view.me) {
-                self.send(limiter, member_id(&member.name), KeyHash::OVERFLOW, PlaceBody::Presence, now);
+                self.send(limiter, member_id(&member.name), KeyHash::OVERFLOW, SlotBody::Presence, now);
             }
         }
         let (nodes, until) = self.expected;
         let is_restarting = nodes > 1 && now < until;
         // While a member is missing, grants are ignored until then, and the next one comes only when it is repeated.
         let granted_by = if self.members.len() < nodes as usize { until + 2 * REPEAT_INTERVAL } else { until };
-        limiter.places.set_expected_nodes(if now < granted_by { nodes } else { 1 });
+        limiter.slots.set_expected_nodes(if now < granted_by { nodes } else { 1 });
         self.report_keys(limiter, now);
         let alive = if has_limits { view.alive().count() } else { 0 };
         if alive > std::mem::replace(&mut self.gathering.0, alive) {
@@ -161,7 +161,7 @@ impl PlaceSync {
 
     /// Returns the state from which this node, as the owner of a concurrency limit key, divides the limit among nodes. `None` if the key is
     /// idle.
-    pub fn account(&self, key: LimitKey) -> Option<&PlaceAccount> {
+    pub fn account(&self, key: LimitKey) -> Option<&SlotAccount> {
         self.accounts.get(&KeyHash::from_limit_key(key))
     }
 
@@ -197,7 +197,7 @@ impl PlaceSync {
     }
 
     fn report_keys(&mut self, limiter: &Limiter, now: Instant) {
-        for counter in limiter.places.take_changed() {
+        for counter in limiter.slots.take_changed() {
             let key = counter.key;
             if !self.keys.contains_key(&key) {
                 if self.keys.len() >= KEYS_MAX || counter.sample().held == 0 && counter.sample().limit & EXACT == 0 {
@@ -218,7 +218,7 @@ impl PlaceSync {
                 self.keys.remove(&key);
             }
             if let Some(report) = report {
-                self.send(limiter, owner, key, PlaceBody::Report(report), now);
+                self.send(limiter, owner, key, SlotBody::Report(report), now);
             }
         }
     }
@@ -242,34 +242,34 @@ impl PlaceSync {
                 self.changing_accounts.insert(key);
             }
             for (node, grant) in grants {
-                self.send(limiter, node, key, PlaceBody::Grant(grant), now);
+                self.send(limiter, node, key, SlotBody::Grant(grant), now);
             }
         }
     }
 
-    fn send(&mut self, limiter: &Limiter, to: u64, key: KeyHash, body: PlaceBody, now: Instant) {
-        let item = PlaceItem { from: self.own_id, to, hops_left: HOPS_MAX, key: key.parts(), body };
+    fn send(&mut self, limiter: &Limiter, to: u64, key: KeyHash, body: SlotBody, now: Instant) {
+        let item = SlotItem { from: self.own_id, to, hops_left: HOPS_MAX, key: key.parts(), body };
         if to == self.own_id { self.apply(limiter, item, now) } else { self.outgoing.push((item, None)) }
     }
 
-    fn apply(&mut self, limiter: &Limiter, item: PlaceItem, now: Instant) {
+    fn apply(&mut self, limiter: &Limiter, item: SlotItem, now: Instant) {
         let key = KeyHash { hash: item.key.0, check: item.key.1 };
         match item.body {
             // A report is taken even if this node sees another owner: views differ for a moment.
-            PlaceBody::Report(report) if self.claims_room > 0 || self.accounts.contains_key(&key) => {
-                self.accounts.entry(key).or_insert_with(|| PlaceAccount::new(now)).record(item.from, report, &mut self.claims_room, now);
+            SlotBody::Report(report) if self.claims_room > 0 || self.accounts.contains_key(&key) => {
+                self.accounts.entry(key).or_insert_with(|| SlotAccount::new(now)).record(item.from, report, &mut self.claims_room, now);
                 self.changing_accounts.insert(key);
             }
             // The real owner may be a node that has not been heard yet, and then this grant comes from a second account.
-            PlaceBody::Grant(_) if self.awaits_members(now) => {}
-            PlaceBody::Grant(grant)
+            SlotBody::Grant(_) if self.awaits_members(now) => {}
+            SlotBody::Grant(grant)
                 if item.from == owner(&self.members, key) && (self.keys.len() < KEYS_MAX || self.keys.contains_key(&key)) =>
             {
-                let new = || ReportedKey::new(limiter.places.counter(key, true), item.from, now);
+                let new = || ReportedKey::new(limiter.slots.counter(key, true), item.from, now);
                 self.keys.entry(key).or_insert_with(new).apply(grant, now);
                 self.changing_keys.insert(key);
             }
-            PlaceBody::Presence | PlaceBody::Report(_) | PlaceBody::Grant(_) => {}
+            SlotBody::Presence | SlotBody::Report(_) | SlotBody::Grant(_) => {}
         }
     }
 
@@ -286,7 +286,7 @@ impl PlaceSync {
             });
             let Some(hop) = hops.iter().find(|hop| passed_by.as_ref() != Some(*hop)) else { continue };
             let queue = self.queues.entry(Arc::clone(hop)).or_default();
-            if item.body == PlaceBody::Presence {
+            if item.body == SlotBody::Presence {
                 queue.push_front(item);
             } else {
                 queue.push_back(item);

@@ -4,20 +4,20 @@
 use super::*;
 use crate::{
     inputs::input_size,
-    limiter::{LimitCheck, LimitPolicy, LimiterOptions, Place},
+    limiter::{LimitCheck, LimitPolicy, LimiterOptions, Slot},
 };
 use config::{Limit, LimitScope, Rate};
 
 const STEP_MS: u64 = 2;
 
 /// A frame on the simulated network: its arrival time, sender, recipient and items.
-type TestFrame = (u64, Arc<str>, Arc<str>, Vec<PlaceItem>);
+type TestFrame = (u64, Arc<str>, Arc<str>, Vec<SlotItem>);
 
 struct TestNode {
     name: Arc<str>,
     limiter: Limiter,
     policy: Arc<LimitPolicy>,
-    sync: PlaceSync,
+    sync: SlotSync,
     view: ClusterView,
     /// The node's side of a network partition. Only nodes on the same side reach each other.
     side: u8,
@@ -33,7 +33,7 @@ struct TestCluster {
     chance: u64,
     frames: VecDeque<TestFrame>,
     /// For each caller: when it sends its next request, and the concurrency slot that it holds until then.
-    callers: Vec<(u64, Option<Place>)>,
+    callers: Vec<(u64, Option<Slot>)>,
 }
 
 #[derive(Debug, Default)]
@@ -43,18 +43,18 @@ struct Measured {
     refused: u64,
 }
 
-fn limit(places: u64) -> Limit {
-    let rate = Rate { count: places, per: Duration::from_secs(1) };
-    Limit { concurrent: Some(places), scope: LimitScope::Cluster, ..Limit::new("busy".into(), rate, places) }
+fn limit(slots: u64) -> Limit {
+    let rate = Rate { count: slots, per: Duration::from_secs(1) };
+    Limit { concurrent: Some(slots), scope: LimitScope::Cluster, ..Limit::new("busy".into(), rate, slots) }
 }
 
 impl TestNode {
-    fn new(number: usize, nodes: usize, places: u64, remembered: usize, now: Instant) -> Self {
+    fn new(number: usize, nodes: usize, slots: u64, remembered: usize, now: Instant) -> Self {
         let names: Vec<String> = (0..nodes).map(|node| format!("n{node}")).collect();
         let view = ClusterView::of(&names[number], &names.iter().map(|name| ("eu", name.as_str())).collect::<Vec<_>>());
         let limiter = Limiter::new(LimiterOptions { capacity: 1, seed: [0; 16], epoch: now });
-        let policy = limiter.policy(&limit(places));
-        let sync = PlaceSync::new(&limiter, &view.me, remembered, now);
+        let policy = limiter.policy(&limit(slots));
+        let sync = SlotSync::new(&limiter, &view.me, remembered, now);
         Self { name: view.me.clone(), limiter, policy, sync, view, side: 0 }
     }
 
@@ -62,19 +62,19 @@ impl TestNode {
         self.policy.key_hasher().value(&value.to_le_bytes()).finish()
     }
 
-    fn take(&self, value: u64) -> Option<Place> {
-        self.limiter.take_place(&LimitCheck { policy: &self.policy, key: self.key(value), cost: 1 })
+    fn take(&self, value: u64) -> Option<Slot> {
+        self.limiter.take_slot(&LimitCheck { policy: &self.policy, key: self.key(value), cost: 1 })
     }
 
-    fn take_all(&self) -> Vec<Place> {
+    fn take_all(&self) -> Vec<Slot> {
         std::iter::from_fn(|| self.take(0)).collect()
     }
 }
 
 impl TestCluster {
-    fn new(nodes: usize, places: u64, delay_ms: u64) -> Self {
+    fn new(nodes: usize, slots: u64, delay_ms: u64) -> Self {
         let epoch = Instant::now();
-        let nodes = (0..nodes).map(|number| TestNode::new(number, nodes, places, 0, epoch)).collect();
+        let nodes = (0..nodes).map(|number| TestNode::new(number, nodes, slots, 0, epoch)).collect();
         let mut cluster = Self { nodes, epoch, ms: 0, delay_ms, loss: u64::MAX, chance: 1, frames: VecDeque::new(), callers: Vec::new() };
         cluster.pass(600);
         cluster
@@ -123,13 +123,13 @@ impl TestCluster {
                 if self.callers[caller].0 <= self.ms {
                     self.callers[caller].1 = None;
                     let node = nodes.start + self.below(nodes.end - nodes.start);
-                    let place = self.nodes[node as usize].take(0);
-                    measured.refused += u64::from(place.is_none());
-                    let lasts = (lasts_ms / 2 + self.below(lasts_ms)) / if place.is_some() { 1 } else { 5 };
-                    self.callers[caller] = (self.ms + lasts, place);
+                    let slot = self.nodes[node as usize].take(0);
+                    measured.refused += u64::from(slot.is_none());
+                    let lasts = (lasts_ms / 2 + self.below(lasts_ms)) / if slot.is_some() { 1 } else { 5 };
+                    self.callers[caller] = (self.ms + lasts, slot);
                 }
             }
-            let held = self.callers.iter().filter(|(_, place)| place.is_some()).count();
+            let held = self.callers.iter().filter(|(_, slot)| slot.is_some()).count();
             (measured.max, measured.mean) = (measured.max.max(held), measured.mean + held as f64 / (ms / STEP_MS) as f64);
             self.pass(STEP_MS);
         }
@@ -144,7 +144,7 @@ fn check(measured: &Measured, max: usize, mean: std::ops::Range<f64>, case: impl
 
 #[test]
 fn a_key_that_asks_for_more_gets_its_limit_and_at_most_one_more_for_each_further_node() {
-    for case @ (nodes, places, delay_ms, callers, lasts_ms) in [
+    for case @ (nodes, slots, delay_ms, callers, lasts_ms) in [
         (1, 10, 2, 40, 50),
         (2, 10, 2, 40, 50),
         (5, 10, 2, 40, 10),
@@ -155,10 +155,10 @@ fn a_key_that_asks_for_more_gets_its_limit_and_at_most_one_more_for_each_further
         (3, 50, 2, 120, 100),
         (16, 10, 2, 40, 100),
     ] {
-        let mut cluster = TestCluster::new(nodes, places, delay_ms);
+        let mut cluster = TestCluster::new(nodes, slots, delay_ms);
         cluster.call(callers, 0..nodes as u64, lasts_ms, 1_000);
         let measured = cluster.call(callers, 0..nodes as u64, lasts_ms, 7_000);
-        check(&measured, places as usize + nodes - 1, places as f64 * 0.85..places as f64 * 1.05 + 0.2, case);
+        check(&measured, slots as usize + nodes - 1, slots as f64 * 0.85..slots as f64 * 1.05 + 0.2, case);
     }
 }
 
@@ -183,7 +183,7 @@ fn lost_frames_do_not_raise_the_bound() {
 
 #[test]
 fn a_caller_below_its_limit_is_refused_at_no_node() {
-    for case @ (nodes, places, delay_ms, callers, lasts_ms) in [
+    for case @ (nodes, slots, delay_ms, callers, lasts_ms) in [
         (5, 1, 2, 1, 30),
         (5, 1, 100, 1, 500),
         (12, 2, 2, 1, 30),
@@ -193,7 +193,7 @@ fn a_caller_below_its_limit_is_refused_at_no_node() {
         (5, 10, 100, 6, 300),
         (12, 10, 2, 8, 100),
     ] {
-        assert_eq!(TestCluster::new(nodes, places, delay_ms).call(callers, 0..nodes as u64, lasts_ms, 8_000).refused, 0, "{case:?}");
+        assert_eq!(TestCluster::new(nodes, slots, delay_ms).call(callers, 0..nodes as u64, lasts_ms, 8_000).refused, 0, "{case:?}");
     }
 }
 
@@ -309,7 +309,7 @@ fn invented_keys_leave_nothing_behind() {
         cluster.pass(460);
     }
     cluster.pass(4_000);
-    assert!(cluster.nodes[0].limiter.places.counter_count() <= COUNTERS_KEPT_MAX);
+    assert!(cluster.nodes[0].limiter.slots.counter_count() <= COUNTERS_KEPT_MAX);
     assert!(cluster.nodes.iter().all(|node| node.sync.keys.is_empty() && node.sync.accounts.is_empty()));
 }
 

@@ -1,15 +1,15 @@
 //! Counts the requests that each key of a concurrency limit has in flight on this node.
 //!
-//! A request takes a slot (a `Place`) with one compare-and-swap, and gives it back by dropping it. Only the first request of a key locks
+//! A request takes a slot (a `Slot`) with one compare-and-swap, and gives it back by dropping it. Only the first request of a key locks
 //! its shard for writing. A counter is freed once nothing refers to it, so memory use depends on the requests in flight, not on the number
-//! of keys that callers have used. `place_sync.rs` lowers a key's maximum to this node's share of the cluster's limit. The node that owns
-//! the key computes that share in `cluster/src/limits/place_account.rs`.
+//! of keys that callers have used. `slot_sync.rs` lowers a key's maximum to this node's share of the cluster's limit. The node that owns
+//! the key computes that share in `cluster/src/limits/slot_account.rs`.
 
 use super::{LimitCheck, LimitPolicy, Limiter, SHARDS, key::KeyHash, table::SHARD_BITS};
 use cluster::{
     limits::{
         LimitKey,
-        place_account::{EXACT, UNRESTRICTED},
+        slot_account::{EXACT, UNRESTRICTED},
     },
     lock,
 };
@@ -30,25 +30,25 @@ const PURGE_LEN_MIN: usize = 64;
 /// The most changed concurrency counters of one shard that wait to be reported. Further ones are queued by their next change.
 const CHANGED_MAX: usize = 1_024;
 
-/// The increment of [`PlaceCounter::requests`] that counts one request both as admitted (upper 32 bits) and as in flight (lower 32 bits).
+/// The increment of [`SlotCounter::requests`] that counts one request both as admitted (upper 32 bits) and as in flight (lower 32 bits).
 const ONE_ADMITTED_AND_HELD: u64 = (1 << 32) + 1;
 
-type ChangedCounters = Mutex<Vec<Arc<PlaceCounter>>>;
+type ChangedCounters = Mutex<Vec<Arc<SlotCounter>>>;
 
 /// A slot of a concurrency limit, held by one request in flight. Dropping it frees the slot.
 #[derive(Debug)]
-pub struct Place(Arc<PlaceCounter>);
+pub struct Slot(Arc<SlotCounter>);
 
 /// How many requests of one key are in flight on this node, and how many are allowed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PlaceUsage {
+pub struct SlotUsage {
     pub held: u32,
     /// The limit, or this node's share of it.
     pub allowed: u32,
 }
 
-pub(super) struct PlaceTable {
-    shards: Box<[PlaceShard]>,
+pub(super) struct SlotTable {
+    shards: Box<[SlotShard]>,
     /// The number of nodes by which a cluster-wide concurrency limit is divided while this node has not been granted a share for a key. It
     /// is above 1 only right after a restart.
     expected_nodes: AtomicU32,
@@ -56,19 +56,19 @@ pub(super) struct PlaceTable {
 
 #[derive(Default)]
 #[repr(align(64))]
-struct PlaceShard {
+struct SlotShard {
     counters: RwLock<ShardCounters>,
     changed: Arc<ChangedCounters>,
 }
 
 #[derive(Default)]
 struct ShardCounters {
-    by_key: BTreeMap<KeyHash, Arc<PlaceCounter>>,
+    by_key: BTreeMap<KeyHash, Arc<SlotCounter>>,
     purge_len: usize,
 }
 
 #[derive(Debug)]
-pub(super) struct PlaceCounter {
+pub(super) struct SlotCounter {
     pub(super) key: KeyHash,
     /// The upper 32 bits count the requests admitted so far, and wrap around. The lower 32 bits count those in flight.
     requests: AtomicU64,
@@ -84,7 +84,7 @@ pub(super) struct PlaceCounter {
 
 /// A snapshot of the request counter of one concurrency limit key. `admitted` wraps around.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct PlaceSample {
+pub(super) struct SlotSample {
     pub(super) limit: u32,
     pub(super) held: u32,
     pub(super) admitted: u32,
@@ -92,27 +92,27 @@ pub(super) struct PlaceSample {
 
 impl Limiter {
     /// Takes a slot of a concurrency limit. Returns `None` if the key has none free, also in shadow mode. The check's cost is ignored.
-    pub fn take_place(&self, check: &LimitCheck<'_>) -> Option<Place> {
+    pub fn take_slot(&self, check: &LimitCheck<'_>) -> Option<Slot> {
         let LimitCheck { policy, key, .. } = *check;
-        let counter = self.places.counter(key, policy.is_cluster_wide());
+        let counter = self.slots.counter(key, policy.is_cluster_wide());
         let limit = u64::from(policy.state().number()) << 32 | policy.burst() | if policy.is_exact() { EXACT.into() } else { 0 };
         if counter.limit.load(Relaxed) != limit {
             counter.limit.store(limit, Relaxed);
         }
-        let allowed = self.places.allowed(policy, counter.share.load(SeqCst));
+        let allowed = self.slots.allowed(policy, counter.share.load(SeqCst));
         let take = |requests: u64| ((requests as u32) < allowed).then(|| requests.wrapping_add(ONE_ADMITTED_AND_HELD));
         let is_taken = counter.requests.fetch_update(SeqCst, SeqCst, take).is_ok();
         if !is_taken {
             counter.refused.fetch_add(1, Relaxed);
         }
         counter.queue();
-        is_taken.then(|| Place(counter))
+        is_taken.then(|| Slot(counter))
     }
 
-    pub fn place_usage(&self, policy: &LimitPolicy, key: KeyHash) -> PlaceUsage {
-        let counters = self.places.shard(key).read();
+    pub fn slot_usage(&self, policy: &LimitPolicy, key: KeyHash) -> SlotUsage {
+        let counters = self.slots.shard(key).read();
         let (held, share) = counters.by_key.get(&key).map_or((0, UNRESTRICTED), |it| (it.sample().held, it.share.load(Relaxed)));
-        PlaceUsage { held, allowed: self.places.allowed(policy, share) }
+        SlotUsage { held, allowed: self.slots.allowed(policy, share) }
     }
 
     /// Whether a key received from another node belongs to a concurrency limit.
@@ -121,9 +121,9 @@ impl Limiter {
     }
 
     /// Returns a function that tells how many requests of a limit were in flight on this node at the time of this call. Visits every counter.
-    pub fn places_held(&self) -> impl Fn(&LimitPolicy) -> u64 + use<> {
+    pub fn slots_held(&self) -> impl Fn(&LimitPolicy) -> u64 + use<> {
         let mut by_limit = BTreeMap::<u32, u64>::new();
-        for shard in &self.places.shards {
+        for shard in &self.slots.shards {
             for counter in shard.read().by_key.values() {
                 *by_limit.entry((counter.limit.load(Relaxed) >> 32) as u32).or_default() += u64::from(counter.sample().held);
             }
@@ -132,19 +132,19 @@ impl Limiter {
     }
 }
 
-impl PlaceUsage {
+impl SlotUsage {
     pub fn free(self) -> u32 {
         self.allowed.saturating_sub(self.held)
     }
 }
 
-impl PlaceTable {
+impl SlotTable {
     pub(super) fn new() -> Self {
-        Self { shards: (0..SHARDS).map(|_| PlaceShard::default()).collect(), expected_nodes: AtomicU32::new(1) }
+        Self { shards: (0..SHARDS).map(|_| SlotShard::default()).collect(), expected_nodes: AtomicU32::new(1) }
     }
 
     /// Finds or creates the request counter of a concurrency limit key. It stays the key's counter as long as the result is kept.
-    pub(super) fn counter(&self, key: KeyHash, is_shared: bool) -> Arc<PlaceCounter> {
+    pub(super) fn counter(&self, key: KeyHash, is_shared: bool) -> Arc<SlotCounter> {
         let shard = self.shard(key);
         if let Some(counter) = shard.read().by_key.get(&key) {
             return Arc::clone(counter);
@@ -154,7 +154,7 @@ impl PlaceTable {
             counters.by_key.retain(|_, counter| Arc::strong_count(counter) > 1);
             counters.purge_len = (2 * counters.by_key.len()).max(PURGE_LEN_MIN);
         }
-        let new = || PlaceCounter {
+        let new = || SlotCounter {
             key,
             requests: AtomicU64::new(0),
             refused: AtomicU32::new(0),
@@ -167,8 +167,8 @@ impl PlaceTable {
     }
 
     /// Returns the counters of cluster-wide concurrency limits that have changed since the last call.
-    pub(super) fn take_changed(&self) -> impl Iterator<Item = Arc<PlaceCounter>> {
-        let of_shard = |shard: &PlaceShard| std::mem::take(&mut *lock(&shard.changed));
+    pub(super) fn take_changed(&self) -> impl Iterator<Item = Arc<SlotCounter>> {
+        let of_shard = |shard: &SlotShard| std::mem::take(&mut *lock(&shard.changed));
         self.shards.iter().flat_map(of_shard).inspect(|counter| counter.is_queued.store(false, SeqCst))
     }
 
@@ -190,21 +190,21 @@ impl PlaceTable {
         }
     }
 
-    fn shard(&self, key: KeyHash) -> &PlaceShard {
+    fn shard(&self, key: KeyHash) -> &SlotShard {
         &self.shards[key.upper_bits(SHARD_BITS)]
     }
 }
 
-impl PlaceShard {
+impl SlotShard {
     fn read(&self) -> RwLockReadGuard<'_, ShardCounters> {
         self.counters.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl PlaceCounter {
-    pub(super) fn sample(&self) -> PlaceSample {
+impl SlotCounter {
+    pub(super) fn sample(&self) -> SlotSample {
         let requests = self.requests.load(SeqCst);
-        PlaceSample { limit: self.limit.load(Relaxed) as u32, held: requests as u32, admitted: (requests >> 32) as u32 }
+        SlotSample { limit: self.limit.load(Relaxed) as u32, held: requests as u32, admitted: (requests >> 32) as u32 }
     }
 
     /// Returns how many requests the concurrency limit has refused for this key since the last call.
@@ -229,7 +229,7 @@ impl PlaceCounter {
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
         self.0.requests.fetch_sub(1, SeqCst);
         self.0.queue();

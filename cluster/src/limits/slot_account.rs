@@ -11,7 +11,7 @@
 //! The slots of an *exact* limit are divided as soon as any is wanted, and the shares add up to the limit. A node without a share takes no
 //! slot.
 
-pub use proto::places::{ITEMS_MAX, PlaceBody, PlaceGrant, PlaceItem, PlaceReport, UNRESTRICTED};
+pub use proto::slots::{ITEMS_MAX, SlotBody, SlotGrant, SlotItem, SlotReport, UNRESTRICTED};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -50,7 +50,7 @@ const SPARE_GAIN: f64 = 2.0;
 const STEP_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
-pub struct PlaceAccount {
+pub struct SlotAccount {
     limit: u32,
     is_exact: bool,
     /// Each node's reported requests in flight and the concurrency slots granted to it, by member id.
@@ -76,9 +76,9 @@ struct Division {
 /// What the node that coordinates a concurrency limit key knows of one node's requests in flight and of its share of the slots.
 #[derive(Debug, Default)]
 struct NodeClaim {
-    report: PlaceReport,
+    report: SlotReport,
     reported_at: Option<Instant>,
-    grant: PlaceGrant,
+    grant: SlotGrant,
     granted_at: Option<Instant>,
     /// While a concurrency limit's slots are divided among nodes: the most requests that the node can have in flight, whichever grants have
     /// reached it.
@@ -87,7 +87,7 @@ struct NodeClaim {
     is_inherited: bool,
 }
 
-impl PlaceAccount {
+impl SlotAccount {
     pub fn new(now: Instant) -> Self {
         Self {
             limit: 0,
@@ -104,7 +104,7 @@ impl PlaceAccount {
 
     /// Records a node's report of its requests in flight for this concurrency limit key. `room` is how many more per-node entries may be
     /// stored. If it is zero, the report of a node that has no entry yet is ignored.
-    pub fn record(&mut self, node: u64, report: PlaceReport, room: &mut usize, now: Instant) {
+    pub fn record(&mut self, node: u64, report: SlotReport, room: &mut usize, now: Instant) {
         let Some(claim) = claim_of(&mut self.claims, node, room) else { return };
         let is_inherited = report.grant.is_divided && (report.grant.number == 0 || claim.granted_at.is_none());
         if is_inherited && !claim.is_inherited {
@@ -128,7 +128,7 @@ impl PlaceAccount {
 
     /// Computes how many concurrency slots of this key each node may use, and returns the grants to send, by member id. `members` are the
     /// nodes that share the limit, this one included.
-    pub fn decide(&mut self, members: &BTreeSet<u64>, room: &mut usize, now: Instant) -> Vec<(u64, PlaceGrant)> {
+    pub fn decide(&mut self, members: &BTreeSet<u64>, room: &mut usize, now: Instant) -> Vec<(u64, SlotGrant)> {
         self.forget_silent(members, now);
         if self.limit == 0 {
             return Vec::new();
@@ -197,7 +197,7 @@ impl PlaceAccount {
     fn forget_silent(&mut self, members: &BTreeSet<u64>, now: Instant) {
         self.claims.retain(|node, _| members.contains(node));
         for claim in self.claims.values_mut().filter(|claim| claim.reported_at.is_some_and(|at| now >= at + SILENCE_MAX)) {
-            (claim.report, claim.reported_at) = (PlaceReport::default(), None);
+            (claim.report, claim.reported_at) = (SlotReport::default(), None);
             claim.reserved = if claim.grant.is_divided { claim.grant.share } else { 0 };
         }
     }
@@ -233,14 +233,14 @@ impl PlaceAccount {
 
     /// Grants no concurrency slots to the nodes that have no share. While the limit key moves to a new owner node, a node that has just
     /// started would otherwise take slots that the others still have.
-    fn stop_nodes_without_share(&mut self, now: Instant) -> Vec<(u64, PlaceGrant)> {
+    fn stop_nodes_without_share(&mut self, now: Instant) -> Vec<(u64, SlotGrant)> {
         let without_share = self.claims.iter_mut().filter(|(_, claim)| claim.reported_at.is_some() && !claim.report.grant.is_divided);
         without_share.filter_map(|(node, claim)| Some((*node, claim.grant(0, true, now)?))).collect()
     }
 
-    /// Returns each node's next share of a concurrency limit: its fair part of the slots in `places`, as far as other nodes have given them
+    /// Returns each node's next share of a concurrency limit: its fair part of the slots in `slots`, as far as other nodes have given them
     /// up.
-    fn divided_shares(&self, places: u64) -> Vec<u32> {
+    fn divided_shares(&self, slots: u64) -> Vec<u32> {
         let claims: Vec<&NodeClaim> = self.claims.values().collect();
         // Places that cannot be divided evenly stay where they are. Those of an exact limit go round, because no node has a spare one.
         let mut order: Vec<usize> = (0..claims.len()).collect();
@@ -250,11 +250,11 @@ impl PlaceAccount {
             order.sort_by_key(|at| Reverse(claims[*at].reserved));
         }
         let mut shares = vec![0; claims.len()];
-        let left = fill_evenly(&mut shares, &order, places, |at| claims[at].report.wanted.min(self.limit));
+        let left = fill_evenly(&mut shares, &order, slots, |at| claims[at].report.wanted.min(self.limit));
         // Where work waits for a grant, the rest goes to the nodes that have some.
         fill_evenly(&mut shares, &order, left, |at| if self.is_exact && claims[at].report.wanted == 0 { 0 } else { self.limit });
 
-        let mut free = places.cast_signed() - self.sum(|claim| claim.reserved).cast_signed();
+        let mut free = slots.cast_signed() - self.sum(|claim| claim.reserved).cast_signed();
         order.sort_by_key(|at| claims[*at].report.wanted <= claims[*at].reserved);
         for at in order {
             let reserved = i64::from(claims[at].reserved);
@@ -269,11 +269,11 @@ impl PlaceAccount {
 impl NodeClaim {
     /// Sets how many concurrency slots the node may use, and returns the grant message if it has to be sent: because it has changed, or is
     /// due to be repeated.
-    fn grant(&mut self, share: u32, is_divided: bool, now: Instant) -> Option<PlaceGrant> {
+    fn grant(&mut self, share: u32, is_divided: bool, now: Instant) -> Option<SlotGrant> {
         let before = self.grant;
         let is_raised = share > before.share || is_divided != before.is_divided;
         let number = before.number.wrapping_add(is_raised.into()).max(1);
-        self.grant = PlaceGrant { share, number, is_divided };
+        self.grant = SlotGrant { share, number, is_divided };
         if is_divided {
             self.reserved = self.reserved.max(share);
         }
@@ -300,18 +300,18 @@ fn open_share(limit: u32, held_elsewhere: u64) -> u32 {
     if share < u64::from(limit) { share as u32 } else { UNRESTRICTED }
 }
 
-/// Distributes `places` slots of a concurrency limit over the nodes' `shares`. Raises the lowest shares first, each up to its `most`, and
+/// Distributes `slots` slots of a concurrency limit over the nodes' `shares`. Raises the lowest shares first, each up to its `most`, and
 /// among equal ones those that come first in `order`. Returns the slots that are left.
-fn fill_evenly(shares: &mut [u32], order: &[usize], places: u64, most: impl Fn(usize) -> u32) -> u64 {
+fn fill_evenly(shares: &mut [u32], order: &[usize], slots: u64, most: impl Fn(usize) -> u32) -> u64 {
     let raise = |shares: &[u32], at: usize, level: u32| level.min(most(at)).saturating_sub(shares[at]);
     let cost = |shares: &[u32], level: u32| order.iter().map(|at| u64::from(raise(shares, *at, level))).sum::<u64>();
     let mut level = 0;
     let mut highest = order.iter().map(|at| most(*at)).max().unwrap_or(0);
     while level < highest {
         let middle = level + (highest - level).div_ceil(2);
-        if cost(shares, middle) <= places { level = middle } else { highest = middle - 1 }
+        if cost(shares, middle) <= slots { level = middle } else { highest = middle - 1 }
     }
-    let mut left = places;
+    let mut left = slots;
     for level in [level, level.saturating_add(1)] {
         for at in order {
             let added = u64::from(raise(shares, *at, level)).min(left);
@@ -328,10 +328,10 @@ mod tests {
 
     #[test]
     fn places_go_to_the_lowest_shares_first() {
-        let check = |before: [u32; 3], most: [u32; 3], places, expected: ([u32; 3], u64)| {
+        let check = |before: [u32; 3], most: [u32; 3], slots, expected: ([u32; 3], u64)| {
             let mut shares = before;
-            let left = fill_evenly(&mut shares, &[2, 1, 0], places, |at| most[at]);
-            assert_eq!((shares, left), expected, "{places} places for {before:?}, up to {most:?}");
+            let left = fill_evenly(&mut shares, &[2, 1, 0], slots, |at| most[at]);
+            assert_eq!((shares, left), expected, "{slots} places for {before:?}, up to {most:?}");
         };
         check([0, 0, 0], [10, 10, 10], 10, ([3, 3, 4], 0));
         check([0, 0, 0], [10, 1, 0], 10, ([9, 1, 0], 0));

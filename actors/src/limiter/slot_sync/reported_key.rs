@@ -1,8 +1,8 @@
 //! Decides what this node reports about one concurrency limit key and when, and how long it keeps to the share that the node owning the key
 //! last granted.
 
-use crate::limiter::places::{PlaceCounter, PlaceSample};
-use cluster::limits::place_account::{PlaceGrant, PlaceReport, REPEAT_INTERVAL, UNRESTRICTED};
+use crate::limiter::slots::{SlotCounter, SlotSample};
+use cluster::limits::slot_account::{REPEAT_INTERVAL, SlotGrant, SlotReport, UNRESTRICTED};
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -16,16 +16,16 @@ const GRANT_KEPT_FOR: Duration = Duration::from_secs(6);
 const WINDOW: Duration = Duration::from_millis(200);
 
 pub(super) struct ReportedKey {
-    counter: Arc<PlaceCounter>,
+    counter: Arc<SlotCounter>,
     owner: u64,
-    grant: PlaceGrant,
+    grant: SlotGrant,
     granted_at: Instant,
-    sample: PlaceSample,
+    sample: SlotSample,
     windows: [WindowCounts; 2],
     window_ends: Instant,
     /// The last report to the node that owns the concurrency limit key, without its request counts. `reported_at` is when it was sent, or
     /// `None` if the current owner has not been sent one.
-    reported: PlaceReport,
+    reported: SlotReport,
     reported_at: Option<Instant>,
 }
 
@@ -36,18 +36,18 @@ struct WindowCounts {
 }
 
 impl ReportedKey {
-    pub(super) fn new(counter: Arc<PlaceCounter>, owner: u64, now: Instant) -> Self {
+    pub(super) fn new(counter: Arc<SlotCounter>, owner: u64, now: Instant) -> Self {
         let sample = counter.sample();
         Self {
             counter,
             owner,
-            grant: PlaceGrant::default(),
+            grant: SlotGrant::default(),
             granted_at: now,
             // Only the requests in flight are new to the owner.
-            sample: PlaceSample { held: 0, admitted: sample.admitted.wrapping_sub(sample.held), ..sample },
+            sample: SlotSample { held: 0, admitted: sample.admitted.wrapping_sub(sample.held), ..sample },
             windows: Default::default(),
             window_ends: now + WINDOW,
-            reported: PlaceReport::default(),
+            reported: SlotReport::default(),
             reported_at: None,
         }
     }
@@ -64,20 +64,20 @@ impl ReportedKey {
         }
     }
 
-    pub(super) fn apply(&mut self, grant: PlaceGrant, now: Instant) {
+    pub(super) fn apply(&mut self, grant: SlotGrant, now: Instant) {
         (self.grant, self.granted_at) = (grant, now);
         self.counter.set_share(grant.share);
     }
 
     /// Samples a concurrency limit key's counter. Returns a usage report for the node that owns the key if something has changed, or if the
     /// last report has to be repeated.
-    pub(super) fn report(&mut self, now: Instant) -> Option<PlaceReport> {
+    pub(super) fn report(&mut self, now: Instant) -> Option<SlotReport> {
         if now >= self.granted_at + GRANT_KEPT_FOR {
-            self.apply(PlaceGrant::default(), now);
+            self.apply(SlotGrant::default(), now);
         }
         let (sample, refused) = (self.counter.sample(), self.counter.take_refused());
         let before = std::mem::replace(&mut self.sample, sample);
-        let PlaceSample { limit, held, .. } = sample;
+        let SlotSample { limit, held, .. } = sample;
         let admitted = sample.admitted.wrapping_sub(before.admitted);
         if now >= self.window_ends {
             (self.windows, self.window_ends) = ([WindowCounts::default(), self.windows[0]], now + WINDOW);
@@ -88,14 +88,14 @@ impl ReportedKey {
         // As many requests as have ended lately may end before other nodes learn of them.
         let lasting = held.saturating_sub(current.ended.saturating_add(previous.ended));
         let wanted = current.wanted_max.max(previous.wanted_max);
-        let state = PlaceReport { limit, held, lasting, wanted, admitted: 0, refused: 0, grant: self.grant };
+        let state = SlotReport { limit, held, lasting, wanted, admitted: 0, refused: 0, grant: self.grant };
 
         let is_news = wanted > 0 || self.reported.wanted > 0 || self.grant.is_divided || self.reported.grant.is_divided;
         // Half of the interval, because idle keys are looked at only once in each.
         let is_repeated = self.reported_at.is_none_or(|at| now >= at + REPEAT_INTERVAL / 2);
         (is_news && (is_repeated || state != self.reported || admitted > 0 || refused > 0)).then(|| {
             (self.reported, self.reported_at) = (state, Some(now));
-            PlaceReport { admitted, refused, ..state }
+            SlotReport { admitted, refused, ..state }
         })
     }
 

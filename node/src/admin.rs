@@ -1,7 +1,7 @@
 //! The admin API: its paths, which the code calls pages, and their access control.
 //!
 //! `AdminApi::handle` checks the host name, the `Origin`, the token, the role and the method, in this order, and then calls the handler of
-//! the page; `server` does the I/O. All pages are declared in `page_table`, and the types of their requests and replies in `api`.
+//! the page; `server` does the I/O. All pages are declared in `path_table`, and the types of their requests and replies in `api`.
 //!
 //! A handler starts on a thread that may block. If it has to wait for an actor, another member or the disk, it continues as a future (see
 //! `reply`).
@@ -40,9 +40,9 @@ mod operator_throttle;
 mod operator_tokens;
 mod overload;
 mod overview;
-mod page_match;
-mod page_table;
 mod pages;
+mod path_match;
+mod path_table;
 pub(crate) mod problems;
 mod query;
 mod queues;
@@ -73,8 +73,8 @@ use self::{
     etag::EntityTag,
     explain::{ExplainRequest, Explanation},
     operator_throttle::OperatorThrottle,
-    page_match::AdminTarget,
-    page_table::{PageChanges, PageScope},
+    path_match::AdminTarget,
+    path_table::{PathChanges, PathScope},
     query::AdminQuery,
     reply::{AdminResponse, AdminResult, Reply},
     roles::Operator,
@@ -97,7 +97,7 @@ use cluster::lock;
 use config::{AdminRole, ProviderName};
 use data_plane::{
     live::bans::Bans,
-    membership::member_pages::ClusterBackend,
+    membership::member_api::ClusterBackend,
     records::{ReplicatedRecords, audit::AuditEvent},
     telemetry::{metrics, request_id::X_REQUEST_ID},
 };
@@ -264,7 +264,7 @@ impl AdminApi {
         let request = |operator| AdminRequest { head, body, backend, query, operator, now };
         let target = AdminTarget::of(head.uri.path());
         if let Ok(target) = &target
-            && target.page.scope == PageScope::Health
+            && target.page.scope == PathScope::Health
         {
             // A wrong token counts as none here, and not against the lockout.
             let operator = if self.access.has_main_token(&head.headers) { Operator::root() } else { Operator::reader() };
@@ -277,7 +277,7 @@ impl AdminApi {
             return Err(AdminError::Origin);
         }
         if let Ok(target) = &target
-            && target.page.scope == PageScope::Browser
+            && target.page.scope == PathScope::Browser
         {
             return request(Operator::reader()).dispatch(target);
         }
@@ -290,14 +290,14 @@ impl AdminApi {
         let operator = self.authenticate(head, backend, now)?;
         let target = target?;
         operator.authorize(target.page, &head.method)?;
-        let changes = !is_read(&head.method) && target.page.changes != PageChanges::Nothing;
+        let changes = !is_read(&head.method) && target.page.changes != PathChanges::Nothing;
         if changes && let Some(wait) = lock(&self.operator_throttle).take(&operator.name, now) {
             return Err(AdminError::TooFast { wait });
         }
         let who = operator.name.clone();
         let answer = request(operator).dispatch(&target)?;
         // A change of a document is recorded once its result is known.
-        if changes && target.page.changes != PageChanges::Documents {
+        if changes && target.page.changes != PathChanges::Documents {
             backend.record_audit(audit_event(who, head, &answer.first));
         }
         Ok(answer)
@@ -306,16 +306,16 @@ impl AdminApi {
     /// The longest body that is read for a request of an operator with a valid token.
     pub fn body_max(head: &Parts) -> usize {
         match AdminTarget::of(head.uri.path()).ok().and_then(|target| target.page.operation(&head.method)).map(|it| it.body_kind) {
-            Some(page_table::BodyKind::Document) => documents::DOCUMENT_BODY_MAX,
-            Some(page_table::BodyKind::Folder) => documents::FOLDER_BODY_MAX,
-            Some(page_table::BodyKind::Small) | None => BODY_MAX,
+            Some(path_table::BodyKind::Document) => documents::DOCUMENT_BODY_MAX,
+            Some(path_table::BodyKind::Folder) => documents::FOLDER_BODY_MAX,
+            Some(path_table::BodyKind::Small) | None => BODY_MAX,
         }
     }
 
     /// Whether an operator with a valid token wants to change replicated records, such as clients or API keys. Only such requests have to
     /// wait for the disk.
     fn is_record_change(&self, head: &Parts, backend: &dyn AdminBackend) -> bool {
-        let changes_records = |target: AdminTarget| target.page.changes == PageChanges::Records;
+        let changes_records = |target: AdminTarget| target.page.changes == PathChanges::Records;
         !is_read(&head.method) && AdminTarget::of(head.uri.path()).is_ok_and(changes_records) && self.is_authenticated(head, backend)
     }
 
@@ -367,7 +367,7 @@ impl AdminApi {
 
 impl<'a> AdminRequest<'a> {
     fn node(&self) -> Result<&'a Arc<Node>, AdminError> {
-        self.backend.node().ok_or(AdminError::UnknownPage)
+        self.backend.node().ok_or(AdminError::UnknownPath)
     }
 
     fn dispatch(self, target: &AdminTarget) -> Result<AdminResponse, AdminError> {

@@ -20,7 +20,7 @@ const NAMES_MAX: usize = 1_000;
 
 /// The content of the replicated record of an order.
 #[derive(Serialize, Deserialize)]
-pub struct ForgetOrder {
+pub struct ForgetCommand {
     pub forget: String,
     /// Makes a repeated order differ, so that it is written.
     pub nonce: u32,

@@ -3,7 +3,7 @@
 pub(super) mod signing_key;
 
 use crate::credentials::{
-    forgotten::{ForgetOrder, ForgottenAnswers},
+    forgotten::{ForgetCommand, ForgottenAnswers},
     jwt::KeySet,
     record_content::from_json,
 };
@@ -61,7 +61,7 @@ impl IssuedTokens {
             RecordKind::REVOKED_TOKEN => {
                 let at = seconds(record.stamp().wall_time());
                 self.revoked().insert(record.id, at);
-                if let Some(order) = from_json::<ForgetOrder>(record.content(1)) {
+                if let Some(order) = from_json::<ForgetCommand>(record.content(1)) {
                     self.forgotten.add(order.forget);
                 }
                 self.forget_revoked(at, 2 * REVOKED_MAX);

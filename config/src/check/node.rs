@@ -8,7 +8,7 @@ use crate::{
         AccessLogTable, AdminTable, ConfigReader, NodeTable, TelemetryTable,
         choice::{AccessLogChoice, TlsChoice},
         listener::{BoundsTable, ListenTable, TlsTable},
-        value::{BuiltinPage, ListenerProtocol, MetricsAccess},
+        value::{BuiltinPath, ListenerProtocol, MetricsAccess},
     },
     is_bind_conflict,
     problem::codes,
@@ -68,7 +68,7 @@ pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut Con
         r.problems.error(codes::EMPTY, table.http.at, "a listener speaks at least one protocol").help("write http = [\"h1\", \"h2\"]");
     }
     let has_protocol = |protocol: ListenerProtocol| table.http.iter().any(|written| written.value == protocol);
-    let has_page = |part: BuiltinPage| table.serve.iter().any(|written| written.value == part);
+    let has_page = |part: BuiltinPath| table.serve.iter().any(|written| written.value == part);
     let tls = match table.tls.as_ref().map(|choice| (&choice.value, choice.at)) {
         Some((TlsChoice::Tls(written), at)) => Some(tls(written, at, r)?),
         Some((TlsChoice::Ingress, _)) => Some(ListenerTls::of_objects(HostCertificates::default())),
@@ -98,12 +98,12 @@ pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut Con
         http2: has_protocol(ListenerProtocol::H2),
         tls,
         proxy_protocol: table.proxy_protocol.iter().map(|network| network.value).collect(),
-        serve_health: has_page(BuiltinPage::Health),
-        serve_metrics: has_page(BuiltinPage::Metrics),
-        serve_ratelimit: has_page(BuiltinPage::RateLimit),
-        serve_envoy_ratelimit: has_page(BuiltinPage::EnvoyRateLimit),
-        serve_auth: has_page(BuiltinPage::Auth),
-        serve_jwks: has_page(BuiltinPage::Jwks),
+        serve_health: has_page(BuiltinPath::Health),
+        serve_metrics: has_page(BuiltinPath::Metrics),
+        serve_ratelimit: has_page(BuiltinPath::RateLimit),
+        serve_envoy_ratelimit: has_page(BuiltinPath::EnvoyRateLimit),
+        serve_auth: has_page(BuiltinPath::Auth),
+        serve_jwks: has_page(BuiltinPath::Jwks),
         challenged_names: None,
         redirect: table.redirect.map(|redirect| redirect.value.0),
         underscores_in_headers: table.underscores_in_headers.value,
@@ -113,7 +113,7 @@ pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut Con
         gateway_port: None,
         place: place(at, r),
     };
-    if let Some(page) = table.serve.iter().find(|page| page.value == BuiltinPage::EnvoyRateLimit) {
+    if let Some(page) = table.serve.iter().find(|page| page.value == BuiltinPath::EnvoyRateLimit) {
         super::envoy::check_listener(&listener, page.at, r);
     }
     (r.problems.errors() == errors).then_some(listener)

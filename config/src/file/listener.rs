@@ -8,7 +8,7 @@ use super::{
     reference::InputFile,
     section::section,
     text::RedirectStatus,
-    value::{BuiltinPage, ListenerProtocol, OneOrMany, SpannedList},
+    value::{BuiltinPath, ListenerProtocol, OneOrMany, SpannedList},
 };
 use crate::UnderscoreRule;
 use ipnet::IpNet;
@@ -32,7 +32,7 @@ section! {
         /// so use it only on internal listeners. `auth`: the token endpoint `/auth` and its related paths (see `[tokens]`). `jwks`: only
         /// the public keys for these tokens, at `/.well-known/jwks.json`. `envoy_ratelimit`: Envoy's rate limit service, for limits with
         /// `envoy`; it requires `client_ca` unless the listener is on a loopback address.
-        serve: SpannedList<BuiltinPage> = [],
+        serve: SpannedList<BuiltinPath> = [],
         /// Redirects HTTP requests to HTTPS. This does not apply to the built-in endpoints in `serve`, to routes that name this listener in
         /// `listen`, or to callers that reached a trusted proxy over HTTPS.
         redirect: HttpsRedirectChoice,

@@ -171,7 +171,7 @@ words!(ListenerProtocol { H1 = "h1", H2 = "h2" });
 
 /// A built-in endpoint that a listener can serve, such as health checks or metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum BuiltinPage {
+pub(crate) enum BuiltinPath {
     Health,
     Metrics,
     RateLimit,
@@ -179,7 +179,7 @@ pub(crate) enum BuiltinPage {
     Auth,
     Jwks,
 }
-words!(BuiltinPage { Health = "health", Metrics = "metrics", RateLimit = "ratelimit", Auth = "auth", Jwks = "jwks", EnvoyRateLimit = "envoy_ratelimit" });
+words!(BuiltinPath { Health = "health", Metrics = "metrics", RateLimit = "ratelimit", Auth = "auth", Jwks = "jwks", EnvoyRateLimit = "envoy_ratelimit" });
 words!(FixedVerdict { Allow = "allow", Deny = "deny" });
 
 /// Where a limit is counted.

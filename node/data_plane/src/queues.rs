@@ -7,12 +7,12 @@
 mod books;
 mod broker_link;
 mod broker_message;
+mod commands;
 mod files;
 mod jobs;
 mod log;
 mod message;
 mod moves;
-mod orders;
 mod queue;
 mod recent_ids;
 mod request_states;
@@ -23,12 +23,12 @@ mod tests;
 
 pub(crate) use broker_link::Outgoing;
 pub(crate) use broker_message::{BrokerMessage, MessageReader, SigningKeys};
+pub use commands::{DeadLetterCommand, QueueAction, QueueCommand};
+pub(crate) use commands::{LISTED_MAX, describe_dead};
 pub(crate) use files::{Progress, QueueRefusal, Stored};
 pub use jobs::JobCount;
 pub(crate) use log::{Chunk, Position};
 pub(crate) use message::{Envelope, FormerKey, Message, MessageId};
-pub use orders::{DeadLetterOrder, QueueAction, QueueOrder};
-pub(crate) use orders::{LISTED_MAX, describe_dead};
 pub(crate) use queue::{BrokerStatus, DeliveryStatus};
 pub use queue::{Queue, QueueStatus};
 pub(crate) use request_states::RequestState;
@@ -121,7 +121,7 @@ impl Queues {
     }
 
     /// Runs an operator's command on a queue. The result is null if this node has no such queue, and has `error` if the command failed.
-    pub async fn carry_out(&self, order: QueueOrder) -> Value {
+    pub async fn carry_out(&self, order: QueueCommand) -> Value {
         let Some(queue) = self.get(&order.queue) else { return Value::Null };
         order.carry_out(queue).await
     }

@@ -37,8 +37,8 @@ pub use admit::limits::{KeyInputs, LimitResult};
 pub(crate) use admit::slots::HeldSlots;
 pub use admit::slots::{SLOT_RETRY_AFTER, SlotVerdict};
 pub use answer::early_answer::EarlyAnswer;
-pub(crate) use answer::listener_pages::ListenerPage;
-pub use answer::listener_pages::ListenerPages;
+pub(crate) use answer::listener_paths::ListenerPath;
+pub use answer::listener_paths::ListenerPaths;
 pub(crate) use answer::unparsed_head::reject_unread;
 pub use context::RequestContext;
 pub(crate) use features::bodies::BodyResources;
@@ -102,11 +102,11 @@ pub async fn admit<'a>(
     } else if checked.head.has_cookies() {
         login::remove_former_sessions(parts, hooks);
     }
-    if let Some(page) = ListenerPage::of(&checked, arrival.connection.listener, &arrival.snapshot.gateway.tokens) {
+    if let Some(page) = ListenerPath::of(&checked, arrival.connection.listener, &arrival.snapshot.gateway.tokens) {
         return Err(EarlyAnswer::Page(page, Box::new(checked)));
     }
     if arrival.snapshot.uses_mcp && mcp::login::metadata(&checked, parts, arrival.connection.listener, arrival.snapshot).is_some() {
-        return Err(EarlyAnswer::Page(ListenerPage::Resource, Box::new(checked)));
+        return Err(EarlyAnswer::Page(ListenerPath::Resource, Box::new(checked)));
     }
     let live = routing::find_route(&mut checked, parts, arrival, kept, hooks)?;
     // Every rule has to see the headers that the endpoint gets, and placeholders read them before credentials are removed.

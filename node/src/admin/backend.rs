@@ -18,7 +18,7 @@ use cluster::replica::Record;
 use config::ProviderName;
 use data_plane::{
     live::{auth::LiveAuthMethod, drain::ShutdownMode, snapshot::LiveService},
-    membership::member_pages::ClusterBackend,
+    membership::member_api::ClusterBackend,
     records::{ReplicatedRecords, audit::AuditEvent},
     telemetry::{
         events::{Event, EventKind},

@@ -16,7 +16,7 @@ use data_plane::{
         store::Item,
         tags::{self, Tag},
     },
-    membership::member_pages::MemberAnswer,
+    membership::member_api::MemberAnswer,
     protocol::request_target,
     records::audit::AuditChanges,
     telemetry::metrics::{CACHE_NOT_STORED, CACHE_REQUESTS},

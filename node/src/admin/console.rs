@@ -120,7 +120,7 @@ pub(super) fn restore(head: &mut Parts, console: &Console, now: Instant) {
 
 impl AdminRequest<'_> {
     pub(super) fn console_file(self, name: &str) -> AdminResult<String> {
-        let (content_type, text) = files::find(name).ok_or(AdminError::UnknownPage)?;
+        let (content_type, text) = files::find(name).ok_or(AdminError::UnknownPath)?;
         let mut response = Response::new(Bytes::from_static(text.as_bytes()));
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -195,7 +195,7 @@ impl AdminRequest<'_> {
     pub(super) fn demo(self) -> AdminResult<DemoState> {
         self.query.expect_empty()?;
         let body = self.json()?;
-        let demo = self.backend.console().demo.as_ref().ok_or(AdminError::UnknownPage)?;
+        let demo = self.backend.console().demo.as_ref().ok_or(AdminError::UnknownPath)?;
         let expected = "`command` is `partition`, `flood`, `spike`, `calm` or `heal`";
         let DemoRequest { command } = fields_of(body, expected)?;
         if !demo.run(&command) {

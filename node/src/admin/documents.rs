@@ -43,7 +43,7 @@ struct PendingDocument {
 
 impl<'a> AdminRequest<'a> {
     fn documents(&self) -> Result<&'a Arc<Documents>, AdminError> {
-        self.backend.documents().ok_or(AdminError::UnknownPage)
+        self.backend.documents().ok_or(AdminError::UnknownPath)
     }
 
     pub(super) fn list_documents(self) -> AdminResult<Page<ListedDocument>> {

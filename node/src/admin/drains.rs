@@ -10,7 +10,7 @@ use api::{
     upstreams::{DrainReport, DrainRequest, EndpointAtMember, NamedUpstream, UndrainRequest},
 };
 use data_plane::{
-    membership::member_pages::{DrainOrder, DrainOrders, DrainOutcome, MemberAnswer},
+    membership::member_api::{DrainOutcome, DrainRequest, DrainRequests, MemberAnswer},
     records::audit::AuditChanges,
 };
 use serde::de::DeserializeOwned;
@@ -20,19 +20,19 @@ impl AdminRequest<'_> {
     pub(super) fn drain(self, service: &str, endpoint: &str) -> AdminResult<DrainReport> {
         self.query.expect_empty()?;
         let DrainRequest { force, all_nodes } = self.switches(&["force", "all_nodes"])?;
-        let order = DrainOrder { service: service.into(), endpoint: endpoint.into(), draining: true, force: force.unwrap_or_default() };
-        self.order_drain(order, all_nodes.unwrap_or_default())
+        let order = DrainRequest { service: service.into(), endpoint: endpoint.into(), draining: true, force: force.unwrap_or_default() };
+        self.request_drain(order, all_nodes.unwrap_or_default())
     }
 
     /// Lets an endpoint get new requests again.
     pub(super) fn undrain(self, service: &str, endpoint: &str) -> AdminResult<DrainReport> {
         self.query.expect_empty()?;
         let UndrainRequest { all_nodes } = self.switches(&["all_nodes"])?;
-        let order = DrainOrder { service: service.into(), endpoint: endpoint.into(), draining: false, force: false };
-        self.order_drain(order, all_nodes.unwrap_or_default())
+        let order = DrainRequest { service: service.into(), endpoint: endpoint.into(), draining: false, force: false };
+        self.request_drain(order, all_nodes.unwrap_or_default())
     }
 
-    fn order_drain(self, order: DrainOrder, all_nodes: bool) -> AdminResult<DrainReport> {
+    fn request_drain(self, order: DrainRequest, all_nodes: bool) -> AdminResult<DrainReport> {
         let mut report = self.drain_here(&order)?;
         let mut changes = AuditChanges::one("draining", report.draining != report.changed, report.draining);
         if all_nodes {
@@ -43,7 +43,7 @@ impl AdminRequest<'_> {
         let Some(cluster) = self.backend.node().and_then(|node| node.cluster_node.clone()) else { return Ok(reply) };
         Ok(reply.then(async move |waiting| {
             let mut answers = match all_nodes {
-                true => cluster.order_drain(&order).await,
+                true => cluster.request_drain(&order).await,
                 false => cluster.ask_all_members(&upstream_path(&order.service), "").await,
             };
             answers.extend(cluster.gone_members(waiting.node().world.now()));
@@ -55,7 +55,7 @@ impl AdminRequest<'_> {
         }))
     }
 
-    fn drain_here(&self, order: &DrainOrder) -> Result<DrainReport, AdminError> {
+    fn drain_here(&self, order: &DrainRequest) -> Result<DrainReport, AdminError> {
         let service = order.service.clone();
         let endpoint = order.endpoint.clone();
         match self.backend.drain(&service, &endpoint, command_of(order)) {
@@ -93,8 +93,8 @@ impl AdminRequest<'_> {
     }
 }
 
-impl DrainOrders for NodeBackend {
-    fn carry_out(&self, order: &DrainOrder) -> DrainOutcome {
+impl DrainRequests for NodeBackend {
+    fn carry_out(&self, order: &DrainRequest) -> DrainOutcome {
         let refused = |why: &str| DrainOutcome::Refused { why: why.into() };
         match self.drain(&order.service, &order.endpoint, command_of(order)) {
             Some(Ok(DrainResult { changed, in_flight })) => DrainOutcome::Done { changed, active_requests: in_flight },
@@ -106,7 +106,7 @@ impl DrainOrders for NodeBackend {
     }
 }
 
-fn command_of(order: &DrainOrder) -> DrainCommand {
+fn command_of(order: &DrainRequest) -> DrainCommand {
     if order.draining { DrainCommand::Begin { force: order.force } } else { DrainCommand::End }
 }
 

@@ -52,7 +52,7 @@ pub(super) enum AdminError {
         wait: Duration,
     },
     Encoding,
-    UnknownPage,
+    UnknownPath,
     NoRoute {
         id: String,
     },
@@ -187,7 +187,7 @@ impl AdminError {
             Self::Role { .. } => (StatusCode::FORBIDDEN, "E9046"),
             Self::TooFast { .. } => (StatusCode::TOO_MANY_REQUESTS, "E9047"),
             Self::Encoding => (StatusCode::BAD_REQUEST, "E9007"),
-            Self::UnknownPage => (StatusCode::NOT_FOUND, "E9008"),
+            Self::UnknownPath => (StatusCode::NOT_FOUND, "E9008"),
             Self::NoRoute { .. } => (StatusCode::NOT_FOUND, "E9009"),
             Self::Method { .. } => (StatusCode::METHOD_NOT_ALLOWED, "E9010"),
             Self::Parameter { .. } => (StatusCode::BAD_REQUEST, "E9011"),
@@ -250,7 +250,7 @@ impl AdminError {
             Self::Role { .. } => "the token does not have the required role",
             Self::TooFast { .. } => "too many changes",
             Self::Encoding => "the path is not valid",
-            Self::UnknownPage => "there is no such page",
+            Self::UnknownPath => "there is no such page",
             Self::NoQueue { .. } => "there is no such queue",
             Self::NoRoute { .. } => "there is no such route",
             Self::Method { .. } => "the page does not support this method",
@@ -361,7 +361,7 @@ impl AdminError {
             | Self::MissingPassword
             | Self::WrongPassword
             | Self::TooManyWrongTokens { .. }
-            | Self::UnknownPage
+            | Self::UnknownPath
             | Self::Method { .. }
             | Self::MediaType => None,
         }

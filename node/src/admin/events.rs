@@ -12,7 +12,7 @@ use api::{
 };
 use config::{ColdCollect as _, ColdSort as _};
 use data_plane::{
-    membership::member_pages::MemberAnswer,
+    membership::member_api::MemberAnswer,
     records::clients::format_date,
     telemetry::events::{Event, EventKind, EventLog},
 };

@@ -4,7 +4,7 @@ use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
 use api::traffic::{ClusterFailures, EqualFailures, FailedRequest, RecentFailures};
 use config::ColdSort as _;
 use data_plane::{
-    membership::member_pages::MemberAnswer,
+    membership::member_api::MemberAnswer,
     telemetry::recent_requests::{RecentRequests, RequestKind},
 };
 use std::collections::{BTreeMap, btree_map::Entry};

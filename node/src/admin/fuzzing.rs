@@ -32,7 +32,7 @@ use data_plane::{
     membership::{
         authority::{AuthorityError, RootAuthority, SigningRequest},
         enrolment::{CertificateRequest, EnrolError, EnrolledCredentials, EnrolmentClient, EnrolmentGrant, EnrolmentServer},
-        member_pages::ClusterBackend,
+        member_api::ClusterBackend,
         tls::{self, CertificateNames, PeerAuthError},
     },
     records::{ReplicatedRecords, audit::AuditEvent},

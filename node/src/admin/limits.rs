@@ -109,7 +109,7 @@ impl AdminRequest<'_> {
 
     pub(super) fn account(self, subject: &str) -> AdminResult<LimitKeyAccount> {
         self.query.expect_empty()?;
-        let subject = parse_limit_key(subject).ok_or(AdminError::UnknownPage)?;
+        let subject = parse_limit_key(subject).ok_or(AdminError::UnknownPath)?;
         Ok(Reply::after(async move |waiting| Ok(Reply::json(&waiting.node().limit_usage.account(subject).await))))
     }
 }

@@ -4,7 +4,7 @@
 //! may only read.
 
 use super::{
-    AdminBackend, AdminBody, AdminError, AdminRequest, AdminResult, Reply, page_match::AdminTarget, pages::fields_of, query::AdminQuery,
+    AdminBackend, AdminBody, AdminError, AdminRequest, AdminResult, Reply, pages::fields_of, path_match::AdminTarget, query::AdminQuery,
     roles::Operator,
 };
 use api::{
@@ -16,7 +16,7 @@ use api::{
 };
 use bytes::Bytes;
 use config::SeedAddress;
-use data_plane::membership::member_pages::{ClusterBackend, ForgetRequest, MemberLocation, MemberPageReply, MemberPageRequest};
+use data_plane::membership::member_api::{ClusterBackend, ForgetRequest, MemberApiReply, MemberApiRequest, MemberLocation};
 use http::{Request, Response, StatusCode};
 use serde_json::Value;
 use std::time::Instant;
@@ -36,16 +36,16 @@ pub(crate) fn handle_peer_request(
     let question =
         AdminRequest { head: &head, body: &body, backend: look, query: AdminQuery::of(&head.uri), operator: operator.clone(), now };
     let answer = match AdminTarget::of(head.uri.path()) {
-        Ok(target) if !target.page.is_open_to_members() => Err(AdminError::UnknownPage),
+        Ok(target) if !target.page.is_open_to_members() => Err(AdminError::UnknownPath),
         Ok(target) => operator.authorize(target.page, &head.method).and_then(|()| question.dispatch(&target)),
         Err(refusal) => Err(refusal),
     };
     answer.unwrap_or_else(|refusal| refusal.response(request_id).into())
 }
 
-pub(super) fn member_response(asked: &MemberPageRequest, reply: MemberPageReply) -> Result<Response<Bytes>, AdminError> {
+pub(super) fn member_response(asked: &MemberApiRequest, reply: MemberApiReply) -> Result<Response<Bytes>, AdminError> {
     match reply {
-        MemberPageReply::Page { status, content_type, body } => {
+        MemberApiReply::Page { status, content_type, body } => {
             let mut response = Response::new(body);
             *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
             if let Ok(content_type) = content_type.parse() {
@@ -53,7 +53,7 @@ pub(super) fn member_response(asked: &MemberPageRequest, reply: MemberPageReply)
             }
             Ok(response)
         }
-        MemberPageReply::Unreachable { why, gone } => Err(AdminError::Unreachable { member: asked.member.clone(), why, gone }),
+        MemberApiReply::Unreachable { why, gone } => Err(AdminError::Unreachable { member: asked.member.clone(), why, gone }),
     }
 }
 
@@ -97,13 +97,13 @@ impl AdminRequest<'_> {
         let target = AdminTarget::of(&path)?;
         self.operator.authorize(target.page, &self.head.method)?;
         if !target.page.is_open_to_members() {
-            return Err(AdminError::UnknownPage);
+            return Err(AdminError::UnknownPath);
         }
         match place {
             MemberLocation::Local => self.dispatch(&target).map(Reply::from),
             MemberLocation::Remote => {
                 let query = self.head.uri.query().unwrap_or_default().to_string();
-                let asked = MemberPageRequest { member: member.into(), path, query };
+                let asked = MemberApiRequest { member: member.into(), path, query };
                 Ok(Reply::after(async move |waiting| {
                     let part = waiting.node().cluster_node.as_ref().ok_or(AdminError::NoCluster)?;
                     member_response(&asked, part.request_member_page(&asked).await).map(Reply::prepared)

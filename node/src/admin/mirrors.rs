@@ -6,7 +6,7 @@ use api::{
     List,
     mirrors::{ClusterMirrors, MirrorReport},
 };
-use data_plane::membership::member_pages::MemberAnswer;
+use data_plane::membership::member_api::MemberAnswer;
 
 impl AdminRequest<'_> {
     pub(super) fn mirrors(self) -> AdminResult<List<MirrorReport>> {

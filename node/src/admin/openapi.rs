@@ -1,10 +1,10 @@
-//! The OpenAPI 3.0.3 document of the admin API. Paths, methods and roles come from `page_table`; schemas are derived from the types in `api`, and parameters
+//! The OpenAPI 3.0.3 document of the admin API. Paths, methods and roles come from `path_table`; schemas are derived from the types in `api`, and parameters
 //! are described here.
 
-use super::page_table::BodyKind;
+use super::path_table::BodyKind;
 use super::{
     AdminRequest, AdminResult, is_read,
-    page_table::{AdminOperation, AdminPage, PageScope, SchemaOf, pages},
+    path_table::{AdminOperation, AdminPath, PathScope, SchemaOf, pages},
     query::PageRequest,
 };
 use api::ErrorReply;
@@ -21,7 +21,7 @@ impl AdminRequest<'_> {
 }
 
 pub fn document() -> Value {
-    let documented = pages().filter(|page| ![PageScope::Internal, PageScope::Browser].contains(&page.scope));
+    let documented = pages().filter(|page| ![PathScope::Internal, PathScope::Browser].contains(&page.scope));
     // The defaults are there to read the replies of earlier releases. Generators of clients refuse some of them.
     let settings = SchemaSettings::openapi3().with_transform(RecursiveTransform(|schema: &mut Schema| _ = schema.remove("default")));
     let mut types =
@@ -73,12 +73,12 @@ fn schema(of: SchemaOf, generator: &mut SchemaGenerator) -> Schema {
     schema
 }
 
-fn operations(page: &AdminPage, types: &mut Types) -> Value {
+fn operations(page: &AdminPath, types: &mut Types) -> Value {
     let operations = page.operations.iter();
     operations.map(|operation| (operation.method.as_str().to_ascii_lowercase(), operation_json(page, operation, types))).collect()
 }
 
-fn operation_json(page: &AdminPage, operation: &AdminOperation, types: &mut Types) -> Value {
+fn operation_json(page: &AdminPath, operation: &AdminOperation, types: &mut Types) -> Value {
     let in_path = page.path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
     let in_path = in_path.map(|name| {
         json!({ "name": name.trim_start_matches('*'), "in": "path", "required": true, "schema": { "type": "string", "minLength": 1 } })
@@ -113,7 +113,7 @@ fn operation_json(page: &AdminPage, operation: &AdminOperation, types: &mut Type
     if operation.parameters.contains(&"format") {
         shown["responses"]["200"]["content"]["text/csv"] = json!({ "schema": { "type": "string" } });
     }
-    if page.scope == PageScope::Health {
+    if page.scope == PathScope::Health {
         shown["responses"]["503"] = json!({ "description": "It is not so.", "content": { media: { "schema": reply } } });
         shown["security"] = json!([]);
     } else {

@@ -46,7 +46,7 @@ pub(crate) struct Overview {
 impl AdminRequest<'_> {
     pub(super) fn overview(self) -> AdminResult<NodeOverview> {
         self.query.expect_empty()?;
-        let overview = self.backend.overview().ok_or(AdminError::UnknownPage)?;
+        let overview = self.backend.overview().ok_or(AdminError::UnknownPath)?;
         Ok(Reply::json(&overview.page(self.node()?)))
     }
 }

@@ -1,13 +1,13 @@
 //! Admin API handlers and metrics for message queues: the backlog of each node, and the messages left on nodes that are down or have left.
 
-mod orders;
+mod commands;
 
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
 use crate::node::Node;
 use api::queues::{ClusterQueues, NodeQueues, QueueReport};
 use config::{ColdSort as _, QueueStore};
 use data_plane::{
-    membership::member_pages::MemberAnswer,
+    membership::member_api::MemberAnswer,
     queues::QueueStatus,
     telemetry::metrics::{
         QUEUE_AVAILABLE, QUEUE_DEAD, QUEUE_LOST, QUEUE_OLDEST, QUEUE_PAUSED, QUEUE_SIZE, QUEUE_STRANDED, QUEUE_USED, QUEUE_WAITING,

@@ -6,7 +6,7 @@ use crate::node::Node;
 use api::{ByMember, Page, SilentMember};
 use bytes::Bytes;
 use cluster::BoxFuture;
-use data_plane::{membership::member_pages::MemberAnswer, records::audit::AuditChanges, telemetry::request_id::RequestId};
+use data_plane::{membership::member_api::MemberAnswer, records::audit::AuditChanges, telemetry::request_id::RequestId};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;

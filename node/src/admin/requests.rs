@@ -5,7 +5,7 @@ use crate::admin::request_story;
 use api::requests::{ClusterRequests, FoundRequests, RecentRequest};
 use config::ColdSort as _;
 use data_plane::{
-    membership::member_pages::MemberAnswer,
+    membership::member_api::MemberAnswer,
     request::Rejection,
     telemetry::{outcomes::OWN_PAGES, recent_requests::RecentRequests},
 };

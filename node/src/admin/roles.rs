@@ -4,7 +4,7 @@
 //! created through the admin API. The latter are stored as API keys that no route accepts, so they expire, are revoked and are replicated
 //! like API keys. `operator_tokens` handles tokens from an authentication provider, and `sign_in` handles users with a password.
 
-use super::{AdminError, is_read, page_table::AdminPage};
+use super::{AdminError, is_read, path_table::AdminPath};
 use actors::credentials::identity::Identity;
 use config::{AdminRole, AdminToken, OperatorRule, SourceLocation};
 use data_plane::records::{
@@ -118,7 +118,7 @@ impl Operator {
     }
 
     /// Checks that the operator has one of the roles that the page needs for this method.
-    pub(super) fn authorize(&self, page: &AdminPage, method: &Method) -> Result<(), AdminError> {
+    pub(super) fn authorize(&self, page: &AdminPath, method: &Method) -> Result<(), AdminError> {
         let needed = if is_read(method) { page.read_roles } else { page.write_roles };
         if needed.iter().any(|needed| self.has(*needed)) {
             return Ok(());
@@ -134,7 +134,7 @@ fn parse_roles<'a>(names: impl IntoIterator<Item = &'a Arc<str>>) -> Vec<AdminRo
 
 #[cfg(test)]
 mod tests {
-    use super::{super::page_match::AdminTarget, *};
+    use super::{super::path_match::AdminTarget, *};
 
     #[test]
     fn each_role_allows_its_own_pages() {

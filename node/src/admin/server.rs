@@ -13,7 +13,7 @@ use super::{
 use bytes::Bytes;
 use cluster::{BoxFuture, BoxStream, Listener, WorkQueue, offload, offload_in_order};
 use config::Secret;
-use data_plane::{live::drain::DrainStage, membership::member_pages::AdminPages, telemetry::request_id::RequestId};
+use data_plane::{live::drain::DrainStage, membership::member_api::AdminApiForMembers, telemetry::request_id::RequestId};
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
@@ -169,7 +169,7 @@ async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, requ
     response.map(Full::new)
 }
 
-impl AdminPages for NodeBackend {
+impl AdminApiForMembers for NodeBackend {
     fn page(self: Arc<Self>, path: String, query: String, request_id: RequestId) -> BoxFuture<'static, Response<Bytes>> {
         serve_peer_page(Waiting { backend: self, request_id }, path, query)
     }

@@ -2,7 +2,7 @@
 //!
 //! Checking a password is slow, so it happens before the request is handled. The result is stored in the request's extensions.
 
-use super::{AccessPolicy, AdminError, page_match::AdminTarget, page_table::PageScope, roles::Operator};
+use super::{AccessPolicy, AdminError, path_match::AdminTarget, path_table::PathScope, roles::Operator};
 use crate::node::Node;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use data_plane::records::passwords::{PasswordError, PasswordUser};
@@ -24,7 +24,7 @@ pub(super) async fn check_user(access: &AccessPolicy, head: &mut Parts, node: &N
     let Some(credentials) = basic_credentials(&head.headers) else { return };
     let is_refused = access.check_host(head).is_err() || access.check_origin(head).is_err();
     // Health pages answer everybody, and at once.
-    let is_health = AdminTarget::of(head.uri.path()).is_ok_and(|target| target.page.scope == PageScope::Health);
+    let is_health = AdminTarget::of(head.uri.path()).is_ok_and(|target| target.page.scope == PathScope::Health);
     if is_refused || is_health {
         return;
     }

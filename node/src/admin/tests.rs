@@ -5,7 +5,7 @@ use ::actors::runtime::inspect::{ActorInspection, ActorSlot};
 use api::members::{ClusterMember, SeenMembers};
 use config::Secret;
 use data_plane::{
-    membership::member_pages::{ForgetRequest, MemberLocation, MemberPageReply, MemberPageRequest},
+    membership::member_api::{ForgetRequest, MemberApiReply, MemberApiRequest, MemberLocation},
     world::RealWorld,
 };
 use http::{Request, StatusCode};
@@ -405,12 +405,12 @@ fn pages_of_other_members_are_fetched_and_failures_name_the_member() {
         admin().handle(&head, &AdminBody::Whole(Bytes::new()), &well(), Instant::now(), "req-1").rest.is_some(),
         "only c knows its actors"
     );
-    let asked = MemberPageRequest { member: "c".into(), path: "/v1/actors".into(), query: "limit=2".into() };
-    let reply = MemberPageReply::Unreachable { why: "no link leads there".into(), gone: Some(Duration::from_secs(12)) };
+    let asked = MemberApiRequest { member: "c".into(), path: "/v1/actors".into(), query: "limit=2".into() };
+    let reply = MemberApiReply::Unreachable { why: "no link leads there".into(), gone: Some(Duration::from_secs(12)) };
     let response = members::member_response(&asked, reply).unwrap_or_else(|error| error.response("req-1"));
     assert_eq!(response.status(), 504);
     assert!(String::from_utf8_lossy(response.body()).contains("`c` did not answer: no link leads there; not seen for 12 s"));
-    let reply = MemberPageReply::Page { status: 404, content_type: "application/problem+json".into(), body: "{}".into() };
+    let reply = MemberApiReply::Page { status: 404, content_type: "application/problem+json".into(), body: "{}".into() };
     let response = members::member_response(&asked, reply).unwrap_or_else(|error| error.response("req-1"));
     assert_eq!(
         (response.status().as_u16(), &response.headers()["content-type"]),

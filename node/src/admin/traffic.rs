@@ -86,7 +86,7 @@ impl AdminRequest<'_> {
             ("limits", None) => "limit=500",
             ("limits", Some(query)) => self.query.page().map(|_| query)?,
             ("upstreams" | "traffic" | "overview" | "limit-totals", _) => self.query.expect_empty().map(|()| "")?,
-            _ => return Err(AdminError::UnknownPage),
+            _ => return Err(AdminError::UnknownPath),
         };
         Ok(Reply::of_all_members(format!("/v1/{page}"), query.into(), by_member))
     }

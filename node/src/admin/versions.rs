@@ -5,7 +5,7 @@ use crate::node::Node;
 use api::usage::{ClusterVersions, VersionCaller, VersionUsage, VersionedApi};
 use config::{ApiConfig, ColdCollect as _, ColdSort as _};
 use data_plane::{
-    membership::member_pages::MemberAnswer,
+    membership::member_api::MemberAnswer,
     usage::{AskFailure, CallerCalls, time_text},
 };
 use serde_json::json;

@@ -14,7 +14,7 @@ use api::{
         RefusedLimitKey,
     },
 };
-use data_plane::membership::member_pages::NO_SUCH_PAGE;
+use data_plane::membership::member_api::NO_SUCH_PATH;
 use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -203,7 +203,7 @@ fn limits_by_member(admin: &AdminClient, context: &CliContext) -> Result<ByMembe
 /// The counters of all members. Earlier releases have them only in their whole lists, which cost far more.
 fn totals_by_member(admin: &AdminClient, context: &CliContext) -> Result<ByMember<LimitTotals>, CliError> {
     let short = admin.fetch::<ByMember<LimitTotals>>("/v1/cluster/limit-totals", context);
-    if let Some(short) = short.ok().filter(|short| short.silent.iter().all(|member| member.why != NO_SUCH_PAGE)) {
+    if let Some(short) = short.ok().filter(|short| short.silent.iter().all(|member| member.why != NO_SUCH_PATH)) {
         return Ok(short.content);
     }
     let ByMember { members, silent } = limits_by_member(admin, context)?;

@@ -4,7 +4,7 @@ use super::Documents;
 use config::{QueueConfig, QueueStore};
 use data_plane::{
     outbound::redis::RedisQueue,
-    queues::{QueueAction, QueueOrder},
+    queues::{QueueAction, QueueCommand},
 };
 use std::sync::Arc;
 
@@ -41,12 +41,12 @@ impl Documents {
 
     /// Counts a queue's waiting messages and dead letters on disks, and says whether all could be counted.
     async fn count_on_disks(&self, queue: &str, is_for_cluster: bool) -> (u64, u64, bool) {
-        let order = QueueOrder::new(queue, QueueAction::Count);
+        let order = QueueCommand::new(queue, QueueAction::Count);
         let mut pages = vec![Ok(self.node.queues.carry_out(order.clone()).await)];
         if let Some(cluster) = &self.node.cluster_node
             && is_for_cluster
         {
-            let answers = [cluster.order_queue(&order).await, cluster.gone_members(self.world.now())];
+            let answers = [cluster.command_queue(&order).await, cluster.gone_members(self.world.now())];
             pages.extend(answers.into_iter().flatten().map(|answer| answer.page));
         }
         let sum = |name: &str| pages.iter().flatten().filter_map(|page| page[name].as_u64()).sum();

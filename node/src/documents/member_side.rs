@@ -23,7 +23,7 @@ use config::{Endpoint, GatewayConfig, ServiceConfig};
 use data_plane::{
     cache::outcome::CacheResult,
     live::{answer_counts::answer_counts, endpoint_watch::WaitingEndpoint},
-    membership::member_pages::DocumentPages,
+    membership::member_api::DocumentApi,
     outbound::upstream::{ConnectTarget, ConnectionPurpose},
     telemetry::{
         answer_counts::{AnswerCounts, add_growth},
@@ -147,7 +147,7 @@ pub(super) enum Uptake {
     Holds(String),
 }
 
-impl DocumentPages for Documents {
+impl DocumentApi for Documents {
     fn page(self: Arc<Self>, page: String, query: String) -> BoxFuture<'static, Option<Bytes>> {
         Box::pin(async move {
             let (page, reply_max) = TransferPace::read_path(&page)?;

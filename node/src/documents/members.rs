@@ -11,7 +11,7 @@ use api::{
 use bytes::Bytes;
 use cluster::{documents::BlobId, member::MemberLiveness};
 use config::ColdSort as _;
-use data_plane::membership::member_pages::PageFailure;
+use data_plane::membership::member_api::DocumentApiError;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -132,8 +132,8 @@ impl Documents {
     pub(super) async fn ask(&self, member: &str, page: &str, query: &str, within: Duration) -> Result<Bytes, CallError> {
         let cluster_node = self.node.cluster_node.as_ref().ok_or(CallError::Silent("this node is in no cluster".into()))?;
         cluster_node.document_page(member, page, query, within).await.map_err(|failure| match failure {
-            PageFailure::Unknown => CallError::OlderRelease,
-            PageFailure::Unreachable(why) => CallError::Silent(why),
+            DocumentApiError::Unknown => CallError::OlderRelease,
+            DocumentApiError::Unreachable(why) => CallError::Silent(why),
         })
     }
 

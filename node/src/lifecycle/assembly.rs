@@ -21,7 +21,7 @@ use data_plane::{
     protocol::tls::TicketKeys,
     queues::Queues,
     records::{ReplicatedRecords, passwords::Logins},
-    request::{ListenerPages, answer::token_service::TokenService, environment::RequestEnvironment},
+    request::{ListenerPaths, answer::token_service::TokenService, environment::RequestEnvironment},
     telemetry::Telemetry,
     usage::{Usage, UsageEnvironment, UsageSettings},
     world::workers::WorkerSet,
@@ -150,7 +150,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             redis_queues: outbound.redis_queues.clone(),
             redis_responses: outbound.redis_responses.clone(),
             cluster_node: cluster_node.clone(),
-            pages: ListenerPages::new(token_service, outbound.clone(), limit_usage.clone(), usage.clone(), refresh_metrics),
+            pages: ListenerPaths::new(token_service, outbound.clone(), limit_usage.clone(), usage.clone(), refresh_metrics),
         };
         Node {
             world,

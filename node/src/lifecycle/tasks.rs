@@ -193,10 +193,10 @@ impl NodeTasks {
                 supervision: Arc::downgrade(supervision),
                 usage: Arc::downgrade(&node.usage),
                 charged_work: node.requests.bodies.charged_work.clone(),
-                queue_orders: Arc::<RequestEnvironment>::downgrade(&node.requests),
-                drain_orders: Arc::<NodeBackend>::downgrade(backend),
-                admin_pages: Arc::<NodeBackend>::downgrade(backend),
-                document_pages: Arc::<Documents>::downgrade(&node.documents),
+                queue_commands: Arc::<RequestEnvironment>::downgrade(&node.requests),
+                drain_requests: Arc::<NodeBackend>::downgrade(backend),
+                admin_api: Arc::<NodeBackend>::downgrade(backend),
+                document_api: Arc::<Documents>::downgrade(&node.documents),
             };
             log_unsupervised(&supervision.add_branch("cluster", |branch| cluster_node.start(environment, branch)));
         }

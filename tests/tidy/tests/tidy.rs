@@ -122,7 +122,7 @@ const STATUS_CODES: &[(&str, &str)] = &[
     ("node/data_plane/src/request/answer/files.rs", "a file answers conditions and ranges"),
     ("node/data_plane/src/protocol/transcoding/status.rs", "the codes of gRPC have statuses that its authors chose"),
     ("node/data_plane/src/protocol/incoming_body.rs", "a caller of HTTP/2 that waits for leave to send its body is told to go on"),
-    ("node/data_plane/src/request/answer/listener_pages.rs", "answers health probes on a listener that serves them"),
+    ("node/data_plane/src/request/answer/listener_paths.rs", "answers health probes on a listener that serves them"),
     ("node/src/admin", "an API of its own, with answers of its own"),
     ("tests/", "compares what came back"),
     ("simulations/", "compares what came back"),

@@ -21,7 +21,7 @@ pub(crate) use introspection::{IntrospectionRefusal, Introspector};
 pub use issuer::Issuer;
 pub use issuer_keys::IssuerKeysTask;
 pub(crate) use issuer_keys::{FetchedKeys, FetchingMember, serve_to_peer};
-pub(crate) use login::{GrantError, LiveLogin, LoginError, RefreshOrder, RefreshingMember};
+pub(crate) use login::{GrantError, LiveLogin, LoginError, RefreshRequest, RefreshingMember};
 pub use password_file::{LoginAttempt, PasswordFileError, PasswordLineError};
 pub(crate) use password_file::{PasswordFile, PasswordRefusal};
 

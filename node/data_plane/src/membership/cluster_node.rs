@@ -28,8 +28,8 @@ mod catch_up;
 mod certificate;
 mod charged_work;
 mod departed_peers;
-mod document_pages;
-mod drain_orders;
+mod document_api;
+mod drain_requests;
 mod exclusion;
 mod expiry;
 mod gossip_run;
@@ -52,7 +52,7 @@ mod own_info;
 mod peer_handler;
 mod problems;
 mod purge_messages;
-mod queue_orders;
+mod queue_commands;
 mod quota_fetch;
 mod record_search;
 mod record_sync;
@@ -83,7 +83,7 @@ use crate::{
     live::{
         bans::Bans, connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, status::NodeStatus, supervision::Supervision,
     },
-    membership::member_pages::{AdminPages, DocumentPages, DrainOrders, QueueOrders},
+    membership::member_api::{AdminApiForMembers, DocumentApi, DrainRequests, QueueCommands},
     outbound::Outbound,
     protocol::tls::{ReadFile, TicketKeys},
     queues::SigningKeys,
@@ -162,10 +162,10 @@ pub struct MemberEnvironment {
     pub supervision: Weak<Supervision>,
     pub usage: Weak<crate::usage::Usage>,
     pub charged_work: Arc<crate::bodies::cost::background::ChargedWork>,
-    pub queue_orders: Weak<dyn QueueOrders>,
-    pub drain_orders: Weak<dyn DrainOrders>,
-    pub admin_pages: Weak<dyn AdminPages>,
-    pub document_pages: Weak<dyn DocumentPages>,
+    pub queue_commands: Weak<dyn QueueCommands>,
+    pub drain_requests: Weak<dyn DrainRequests>,
+    pub admin_api: Weak<dyn AdminApiForMembers>,
+    pub document_api: Weak<dyn DocumentApi>,
 }
 
 pub struct ClusterNode {

@@ -4,7 +4,7 @@ use crate::{
     live::{snapshot::LiveLimit, supervision::Supervision},
     membership::{
         cluster_node::ClusterNode,
-        member_pages::{MemberPageReply, MemberPageRequest},
+        member_api::{MemberApiReply, MemberApiRequest},
     },
 };
 use actors::limiter::{KeyHash, Limiter};
@@ -95,13 +95,13 @@ impl LimitUsage {
 
 async fn ask_owner(part: &ClusterNode, owner: &str, subject: LimitKey) -> LimitKeyAccount {
     let asked =
-        MemberPageRequest { member: owner.to_string(), path: format!("/v1/accounts/{}", format_limit_key(subject)), query: String::new() };
+        MemberApiRequest { member: owner.to_string(), path: format!("/v1/accounts/{}", format_limit_key(subject)), query: String::new() };
     match part.request_member_page(&asked).await {
-        MemberPageReply::Page { status: 200, body, .. } => {
+        MemberApiReply::Page { status: 200, body, .. } => {
             serde_json::from_slice(&body).unwrap_or_else(|error| unknown_account(format!("its answer cannot be read: {error}")))
         }
-        MemberPageReply::Page { status, .. } => unknown_account(format!("it answers {status}")),
-        MemberPageReply::Unreachable { why, .. } => unknown_account(why),
+        MemberApiReply::Page { status, .. } => unknown_account(format!("it answers {status}")),
+        MemberApiReply::Unreachable { why, .. } => unknown_account(why),
     }
 }
 

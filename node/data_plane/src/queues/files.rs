@@ -3,7 +3,7 @@
 //!
 //! A message that moves between the two logs is synced in one before it is finished in the other.
 
-mod orders;
+mod commands;
 
 use super::{
     books::{self, BooksFile},

@@ -6,7 +6,7 @@ pub(super) mod caller_body;
 pub(super) mod early_answer;
 pub mod enqueue;
 pub mod files;
-pub(super) mod listener_pages;
+pub(super) mod listener_paths;
 pub(super) mod redirect;
 pub mod token_service;
 pub(super) mod unparsed_head;

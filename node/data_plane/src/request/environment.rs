@@ -17,7 +17,7 @@ use crate::{
     outbound::redis::RedisStore,
     protocol::{http2::WindowBudget, tls::TicketKeys},
     queues::{Queues, SigningKeys},
-    request::{BodyResources, CopyResources, ListenerPages},
+    request::{BodyResources, CopyResources, ListenerPaths},
     telemetry::{Telemetry, access_log::UnreadableLine, unreadable_requests::UnreadableCause},
     world::workers::WorkerSet,
 };
@@ -55,7 +55,7 @@ pub struct RequestEnvironment {
     pub redis_responses: Arc<RedisStore>,
     /// This node's part in the cluster. `None` without a `[cluster]`.
     pub cluster_node: Option<Arc<ClusterNode>>,
-    pub pages: ListenerPages,
+    pub pages: ListenerPaths,
 }
 
 impl RequestEnvironment {

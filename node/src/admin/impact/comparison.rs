@@ -386,7 +386,7 @@ fn outcome_text(replay: &Replay) -> String {
         Outcome::Forward { service, .. } => format!("service {}", service.name),
         Outcome::Answer { status, location: Some(_) } => format!("redirect {status}"),
         Outcome::Answer { status, location: None } => format!("response {status}"),
-        Outcome::ListenerPage => "a page of the listener".into(),
+        Outcome::ListenerPath => "a page of the listener".into(),
         Outcome::Refused(rejection) => {
             let lacking = match (rejection, &replay.steps.route, &replay.steps.identity) {
                 (Rejection::Forbidden(why) | Rejection::TokenForbidden(why, _), Some(route), Some(identity)) => {

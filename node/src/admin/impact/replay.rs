@@ -74,7 +74,7 @@ pub(super) enum Outcome {
         status: u16,
         location: Option<HeaderValue>,
     },
-    ListenerPage,
+    ListenerPath,
     Refused(Rejection),
 }
 
@@ -179,8 +179,8 @@ impl Outcome {
             Ok(ResolvedAction::Redirect(redirect, location)) => Self::Answer { status: redirect.status, location: Some(location) },
             Err(EarlyAnswer::RedirectToHttps { status, location }) => Self::Answer { status, location: Some(location) },
             Err(EarlyAnswer::Preflight { .. }) => Self::Answer { status: 204, location: None },
-            Err(EarlyAnswer::Page(..)) => Self::ListenerPage,
-            Err(EarlyAnswer::Login(visit)) => visit.refusal.map_or(Self::ListenerPage, Self::Refused),
+            Err(EarlyAnswer::Page(..)) => Self::ListenerPath,
+            Err(EarlyAnswer::Login(visit)) => visit.refusal.map_or(Self::ListenerPath, Self::Refused),
             Err(EarlyAnswer::Rejected(rejection)) => Self::Refused(rejection),
         }
     }
@@ -191,7 +191,7 @@ impl Outcome {
         match self {
             Self::Answer { status, .. } => Some(*status),
             Self::Refused(rejection) => Some(rejection.status().as_u16()),
-            Self::Forward { .. } | Self::ListenerPage => None,
+            Self::Forward { .. } | Self::ListenerPath => None,
         }
     }
 }

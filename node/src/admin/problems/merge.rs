@@ -8,7 +8,7 @@ use api::{
     problems::{ClusterProblems, Finding, NodeProblem, NodeProblems, Severity},
 };
 use data_plane::{
-    membership::member_pages::{MemberAnswer, NO_SUCH_PAGE},
+    membership::member_api::{MemberAnswer, NO_SUCH_PATH},
     records::clients::format_date,
     telemetry::{
         outcomes::verdict,
@@ -40,7 +40,7 @@ pub(super) fn merge(answers: Vec<MemberAnswer>, wall: SystemTime) -> ClusterProb
     let gone: BTreeSet<String> =
         reported.filter(|it| it.kind == ProblemKind::MemberGone.facts().name).map(|it| it.subject.clone()).collect();
     let of_silent = silent.iter().filter(|member| !gone.contains(&member.name)).map(|SilentMember { name, why }| {
-        let kind = if why == NO_SUCH_PAGE { ProblemKind::NodeOlder } else { ProblemKind::MemberSilent };
+        let kind = if why == NO_SUCH_PATH { ProblemKind::NodeOlder } else { ProblemKind::MemberSilent };
         shown(CurrentProblem { kind, subject: name.clone(), cause: why.clone(), requests: None, lasts: Duration::ZERO }, &own_name, wall)
     });
 
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_member_of_an_earlier_release_is_a_note_and_a_severity_of_a_later_one_a_problem() {
-        let (is_well, said) = lines(vec![answer("a", Ok(&[])), answer("b", Err(NO_SUCH_PAGE))]);
+        let (is_well, said) = lines(vec![answer("a", Ok(&[])), answer("b", Err(NO_SUCH_PATH))]);
         assert_eq!((is_well, &*said[0]), (true, "nodes whose release is too old to report problems: b"));
         let page = Ok(serde_json::json!({ "items": [{ "kind": "new", "severity": "fatal", "title": "new things", "subject": "x" }] }));
         let (is_well, said) = lines(vec![MemberAnswer { page, ..answer("a", Ok(&[])) }]);

@@ -6,7 +6,7 @@ mod token_answer;
 mod token_health;
 mod user_claims;
 
-pub(crate) use refreshes::{RefreshOrder, RefreshingMember};
+pub(crate) use refreshes::{RefreshRequest, RefreshingMember};
 
 use super::{
     Issuer,
@@ -213,7 +213,7 @@ impl LiveLogin {
         Ok(grant)
     }
 
-    async fn refresh_at_issuer(&self, order: &RefreshOrder, outbound: &Outbound) -> Result<Grant, GrantError> {
+    async fn refresh_at_issuer(&self, order: &RefreshRequest, outbound: &Outbound) -> Result<Grant, GrantError> {
         let fields = [("grant_type", "refresh_token"), ("refresh_token", &order.token)];
         let refreshed = async {
             let (mut grant, answer) = self.ask_for_tokens(GrantKind::RefreshToken, &fields, outbound).await?;

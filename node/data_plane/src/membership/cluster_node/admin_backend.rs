@@ -1,8 +1,8 @@
 //! The cluster as the admin API shows it, and its admin commands.
 
 use super::{ClusterNode, peer_handler::HOPS};
-use crate::membership::member_pages::NO_SUCH_PAGE;
-use crate::membership::member_pages::{ClusterBackend, ForgetRequest, MemberAnswer, MemberLocation, MemberPageReply, MemberPageRequest};
+use crate::membership::member_api::NO_SUCH_PATH;
+use crate::membership::member_api::{ClusterBackend, ForgetRequest, MemberAnswer, MemberApiReply, MemberApiRequest, MemberLocation};
 use api::members::{ClusterMember, MemberLink, MemberView, MemberViews, RegionEndpoints, RegionReport, SeenMembers, UnseenMember};
 use cluster::{
     gossip::Membership,
@@ -191,7 +191,7 @@ impl ClusterNode {
         let page = match tokio::time::timeout(ANSWER_TIMEOUT + self.extra_answer_time, self.forward_ask(None, ask)).await {
             Err(_) => Err("it does not respond in time".to_string()),
             Ok(Err(why)) => Err(why.to_string()),
-            Ok(Ok(reply)) if reply.status == 404 => Err(NO_SUCH_PAGE.to_string()),
+            Ok(Ok(reply)) if reply.status == 404 => Err(NO_SUCH_PATH.to_string()),
             Ok(Ok(reply)) => serde_json::from_slice(&reply.body).map_err(|error| format!("its response is not JSON: {error}")),
         };
         MemberAnswer { member, page, waited: asked..self.world.wall_time() }
@@ -214,10 +214,10 @@ impl ClusterNode {
     }
 
     /// Requests an admin API path from another cluster member, directly or through other members.
-    pub async fn request_member_page(&self, asked: &MemberPageRequest) -> MemberPageReply {
+    pub async fn request_member_page(&self, asked: &MemberApiRequest) -> MemberApiReply {
         let ask = AskRequest { to: asked.member.clone(), path: asked.path.clone(), query: asked.query.clone(), hops_left: HOPS };
         match self.forward_ask(None, ask).await {
-            Ok(reply) => MemberPageReply::Page {
+            Ok(reply) => MemberApiReply::Page {
                 status: u16::try_from(reply.status).unwrap_or_default(),
                 content_type: reply.content_type,
                 body: reply.body,

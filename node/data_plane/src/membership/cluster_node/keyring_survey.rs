@@ -1,7 +1,7 @@
 //! Asks all members about their keyrings, for the commands that change them. The answers contain no secrets.
 
 use super::ClusterNode;
-use crate::{membership::member_pages::NO_SUCH_PAGE, records::ReplicatedRecords};
+use crate::{membership::member_api::NO_SUCH_PATH, records::ReplicatedRecords};
 use api::SilentMember;
 use bytes::Bytes;
 use cluster::{
@@ -111,7 +111,7 @@ impl ClusterNode {
                 }
             }
         }
-        let old: Vec<&str> = survey.missing.iter().filter(|member| member.why == NO_SUCH_PAGE).map(|member| &*member.name).collect();
+        let old: Vec<&str> = survey.missing.iter().filter(|member| member.why == NO_SUCH_PATH).map(|member| &*member.name).collect();
         if old.is_empty() { Ok(survey) } else { Err(KeyringRefusal::OldMembers(old.join(", "))) }
     }
 

@@ -7,7 +7,7 @@ use super::{
 use crate::membership::{
     authority::{CertificateSigner, NODE_LIFE},
     lock_out_plan::LockOutPlan,
-    member_pages::{ClusterBackend as _, ForgetRequest},
+    member_api::{ClusterBackend as _, ForgetRequest},
     tls::{CertificateNames, TlsAuthenticator, authority_id, verify_chain},
 };
 use api::keyring::{LockOutReport, LockOutRequest};

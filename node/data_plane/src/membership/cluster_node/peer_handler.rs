@@ -1,13 +1,13 @@
 //! Handles what peers send: frames, questions about members, and certificate requests. Also sends gossip over the links.
 
 use super::{
-    ClusterNode, document_pages, drain_orders, issuer_keys, keyring_survey, keyring_sync, purge_messages, queue_orders, quota_fetch,
+    ClusterNode, document_api, drain_requests, issuer_keys, keyring_survey, keyring_sync, purge_messages, queue_commands, quota_fetch,
     record_search, record_sync, session_refreshes, suspect_endpoints, ticket_sync, usage_peers,
 };
 use crate::{
     membership::{
         enrolment::{CertificateRequest, EnrolRefusal, EnrolmentProof},
-        member_pages::MemberPageReply,
+        member_api::MemberApiReply,
     },
     telemetry::request_id::RequestId,
 };
@@ -126,7 +126,7 @@ impl PeerHandler for ClusterPeerHandler {
         Box::pin(async move {
             match cluster_node {
                 Some(cluster_node) => cluster_node.member_page(&from, ask).await,
-                None => to_peer_reply(MemberPageReply::Unreachable { why: "the node ends".into(), gone: None }),
+                None => to_peer_reply(MemberApiReply::Unreachable { why: "the node ends".into(), gone: None }),
             }
         })
     }
@@ -201,7 +201,7 @@ impl ClusterNode {
             return self.own_page(ask).await;
         }
         let Some(hops_left) = ask.hops_left.min(HOPS).checked_sub(1) else {
-            return to_peer_reply(MemberPageReply::Unreachable { why: "there is no route to it".into(), gone: None });
+            return to_peer_reply(MemberApiReply::Unreachable { why: "there is no route to it".into(), gone: None });
         };
         match self.forward_ask(Some(from), AskRequest { hops_left, ..ask.clone() }).await {
             Ok(reply) => reply,
@@ -227,13 +227,13 @@ impl ClusterNode {
     }
 
     async fn own_page(self: &Arc<Self>, ask: AskRequest) -> AskReply {
-        let unreachable = |why: &str| to_peer_reply(MemberPageReply::Unreachable { why: why.into(), gone: None });
+        let unreachable = |why: &str| to_peer_reply(MemberApiReply::Unreachable { why: why.into(), gone: None });
         let Some(environment) = self.environment() else { return unreachable("the node is starting") };
         if let Some(page) = ask.path.strip_prefix(record_sync::PAGE_PREFIX) {
             return reply_with(record_sync::page(&environment.records, &*self.world, page, &ask.query).await);
         }
-        if let Some(page) = ask.path.strip_prefix(document_pages::PAGE_PREFIX) {
-            let Some(pages) = environment.document_pages.upgrade() else { return unreachable("the node ends") };
+        if let Some(page) = ask.path.strip_prefix(document_api::PAGE_PREFIX) {
+            let Some(pages) = environment.document_api.upgrade() else { return unreachable("the node ends") };
             return reply_with(pages.page(page.into(), ask.query).await);
         }
         if ask.path == record_sync::CONFIRMATION_PATH {
@@ -257,11 +257,11 @@ impl ClusterNode {
         if ask.path == super::charged_work::PAGE_PATH {
             return reply_with(super::charged_work::page(&environment.charged_work, &ask.query));
         }
-        if ask.path == queue_orders::PAGE_PATH {
-            return reply_with(queue_orders::page(&environment.queue_orders, &ask.query).await);
+        if ask.path == queue_commands::PAGE_PATH {
+            return reply_with(queue_commands::page(&environment.queue_commands, &ask.query).await);
         }
-        if ask.path == drain_orders::PAGE_PATH {
-            return reply_with(drain_orders::page(&environment.drain_orders, &*self.world, &ask.query).await);
+        if ask.path == drain_requests::PAGE_PATH {
+            return reply_with(drain_requests::page(&environment.drain_requests, &*self.world, &ask.query).await);
         }
         if ask.path == suspect_endpoints::PAGE_PATH {
             return reply_with(suspect_endpoints::page(environment, &ask.query));
@@ -273,7 +273,7 @@ impl ClusterNode {
         if ask.path == quota_fetch::PAGE_PATH {
             return reply_with(quota_fetch::page(self, &ask.query).await);
         }
-        let Some(pages) = environment.admin_pages.upgrade() else { return unreachable("the node ends") };
+        let Some(pages) = environment.admin_api.upgrade() else { return unreachable("the node ends") };
         let request_id = RequestId::new(self.world.wall_time(), [self.world.random_u64(), self.world.random_u64()]);
         let response = pages.page(ask.path, ask.query, request_id).await;
         let content_type = response.headers().get(http::header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
@@ -336,13 +336,13 @@ impl ClusterNode {
     }
 
     /// Builds the reply for a member that did not respond.
-    pub(super) fn unreachable_reply(&self, name: &str, why: &PeerCallError) -> MemberPageReply {
+    pub(super) fn unreachable_reply(&self, name: &str, why: &PeerCallError) -> MemberApiReply {
         let view = self.operator_view();
         let gone = match view.members.get(name).map(|member| member.liveness) {
             Some(cluster::member::MemberLiveness::Gone { since }) => Some(self.world.now().saturating_duration_since(since)),
             _ => None,
         };
-        MemberPageReply::Unreachable { why: why.to_string(), gone }
+        MemberApiReply::Unreachable { why: why.to_string(), gone }
     }
 }
 
@@ -354,10 +354,10 @@ fn reply_with(page: Option<Bytes>) -> AskReply {
     }
 }
 
-fn to_peer_reply(reply: MemberPageReply) -> AskReply {
+fn to_peer_reply(reply: MemberApiReply) -> AskReply {
     match reply {
-        MemberPageReply::Page { status, content_type, body } => AskReply { status: status.into(), content_type, body },
-        MemberPageReply::Unreachable { why, gone } => {
+        MemberApiReply::Page { status, content_type, body } => AskReply { status: status.into(), content_type, body },
+        MemberApiReply::Unreachable { why, gone } => {
             let gone = gone.map(|gone| format!("; not seen for {} s", gone.as_secs())).unwrap_or_default();
             AskReply {
                 status: http::StatusCode::GATEWAY_TIMEOUT.as_u16().into(),

@@ -2,7 +2,7 @@
 //! session.
 
 use super::{ClusterNode, MemberEnvironment};
-use crate::live::auth::{LoginError, RefreshOrder, RefreshingMember};
+use crate::live::auth::{LoginError, RefreshRequest, RefreshingMember};
 use bytes::Bytes;
 use cluster::{
     BoxFuture,
@@ -19,7 +19,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Refreshes a session for a peer and returns the result as JSON. `None` if this node does not have the provider.
 pub(super) async fn page(environment: &MemberEnvironment, query: &str) -> Option<Bytes> {
-    let order: RefreshOrder = serde_json::from_str(query).ok()?;
+    let order: RefreshRequest = serde_json::from_str(query).ok()?;
     let login = environment.snapshot.load().logins.as_ref()?.named(&order.provider)?.login.clone();
     if *login.policy.issuer != order.issuer {
         return None;
@@ -28,7 +28,7 @@ pub(super) async fn page(environment: &MemberEnvironment, query: &str) -> Option
 }
 
 impl RefreshingMember for ClusterNode {
-    fn refresh<'a>(&'a self, order: &'a RefreshOrder) -> BoxFuture<'a, Option<Result<Bytes, LoginError>>> {
+    fn refresh<'a>(&'a self, order: &'a RefreshRequest) -> BoxFuture<'a, Option<Result<Bytes, LoginError>>> {
         Box::pin(async move {
             let owner = self.chosen_member(&format!("session {}", order.session)).filter(|member| *member != self.gossip.view().me)?;
             let query = serde_json::to_string(order).ok()?;

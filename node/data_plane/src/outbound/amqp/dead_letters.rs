@@ -10,7 +10,7 @@ use super::{
     sending::verdict,
     service_bus::{DEAD_LETTER_DESCRIPTION, DEAD_LETTER_REASON},
 };
-use crate::queues::{DeadLetterOrder, JobCount, LISTED_MAX, describe_dead};
+use crate::queues::{DeadLetterCommand, JobCount, LISTED_MAX, describe_dead};
 use api::queues::DeadLetter;
 use cluster::BoxFuture;
 use fe2o3_amqp::types::messaging::{Header, Message, MessageId};
@@ -32,7 +32,11 @@ impl AmqpClient<'_> {
     /// Runs an operator's command to list, replay or discard dead letters. Returns the dead letters for a list command.
     // Boxed, because `node` would compile its own copy of the AMQP client for an `async fn`.
     #[inline(never)]
-    pub fn order_dead_letters<'a>(&'a self, order: DeadLetterOrder, count: &'a JobCount) -> BoxFuture<'a, Result<Vec<DeadLetter>, String>> {
+    pub fn command_dead_letters<'a>(
+        &'a self,
+        order: DeadLetterCommand,
+        count: &'a JobCount,
+    ) -> BoxFuture<'a, Result<Vec<DeadLetter>, String>> {
         Box::pin(async move {
             if !self.is_service_bus {
                 return Err("the broker has the dead letters of this queue, where it is set up to keep them; use its own tools".into());
@@ -47,7 +51,7 @@ impl AmqpClient<'_> {
 
     /// Receives the dead letters from Service Bus, and lists, replays or discards them as `order` says. Those that stay in the broker are
     /// kept locked until the end, so that none is received twice.
-    async fn visit_dead_letters(&self, order: DeadLetterOrder, count: &JobCount) -> Result<Vec<DeadLetter>, String> {
+    async fn visit_dead_letters(&self, order: DeadLetterCommand, count: &JobCount) -> Result<Vec<DeadLetter>, String> {
         let mut connection = self.connect().await?;
         let world = &self.outbound.world;
         let address = format!("{}/$deadletterqueue", self.settings.address);
@@ -57,8 +61,8 @@ impl AmqpClient<'_> {
         let mut listed = Vec::new();
         let mut taken = HashSet::new();
         let (most, silences_max) =
-            if order == DeadLetterOrder::List { (LISTED_MAX, SILENCES_MAX.0) } else { (VISITED_MAX, SILENCES_MAX.1) };
-        let mut left = (order != DeadLetterOrder::List).then(|| format!("one command examines at most {VISITED_MAX}"));
+            if order == DeadLetterCommand::List { (LISTED_MAX, SILENCES_MAX.0) } else { (VISITED_MAX, SILENCES_MAX.1) };
+        let mut left = (order != DeadLetterCommand::List).then(|| format!("one command examines at most {VISITED_MAX}"));
         'letters: for _ in 0..most {
             step("giving credit", receiver.set_credit(1)).await?;
             let mut silences = 0;
@@ -79,7 +83,7 @@ impl AmqpClient<'_> {
             let own_id = letter.message_id();
             match order {
                 // One that was taken has died again.
-                DeadLetterOrder::Take { id, replays } if id.is_none_or(|id| id == own_id) && taken.insert(own_id) => {
+                DeadLetterCommand::Take { id, replays } if id.is_none_or(|id| id == own_id) && taken.insert(own_id) => {
                     if replays {
                         // A queue that detects duplicates would accept the same id, and drop the message.
                         let anew = renamed(message, format!("{own_id}-{:08x}", world.random_u64() as u32));
@@ -88,8 +92,8 @@ impl AmqpClient<'_> {
                     step("settling", receiver.accept(delivery)).await?;
                     count.add(1);
                 }
-                DeadLetterOrder::Take { .. } => staying.push(delivery),
-                DeadLetterOrder::List => {
+                DeadLetterCommand::Take { .. } => staying.push(delivery),
+                DeadLetterCommand::List => {
                     let failure = [DEAD_LETTER_DESCRIPTION, DEAD_LETTER_REASON].iter().find_map(|name| letter.properties.get(*name));
                     let failure = String::from_utf8_lossy(failure.map_or(&[][..], |text| text)).into();
                     listed.push(describe_dead(&letter.into_dead_letter(failure, world.wall_time())));

@@ -11,7 +11,7 @@ use crate::{
         request_target::{self, NormalPath, TargetError},
     },
     request::{
-        answer::listener_pages::ListenerPage,
+        answer::listener_paths::ListenerPath,
         features::cors,
         head::{Arrival, CheckedRequest},
         hints,
@@ -87,7 +87,7 @@ pub(in crate::request) fn require_route(checked: &CheckedRequest<'_>, parts: &Pa
     let table = snapshot.routing_table();
     let routing = checked.routing_request(table, connection.listener, &parts.method, &parts.headers);
     let is_transparent = |method| table.find(&RoutingRequest { method, ..routing }, &mut ()).is_some_and(|route| route.transparent);
-    let is_page = ListenerPage::of(checked, connection.listener, &snapshot.gateway.tokens).is_some();
+    let is_page = ListenerPath::of(checked, connection.listener, &snapshot.gateway.tokens).is_some();
     let asked_about = cors::preflight_method(parts);
     let is_taken = !is_page && (is_transparent(&parts.method) || asked_about.as_ref().is_some_and(is_transparent));
     if is_taken { Ok(()) } else { Err(refusal.clone()) }

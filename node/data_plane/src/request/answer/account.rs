@@ -2,7 +2,7 @@
 
 mod page;
 
-use super::{caller_body::read_whole, listener_pages};
+use super::{caller_body::read_whole, listener_paths};
 use crate::{
     protocol::{incoming_body::IncomingBody, request_target::query_values},
     records::{
@@ -63,7 +63,7 @@ pub(in crate::request) async fn answer(
     };
 
     let wants_page = parts.headers.get(header::ACCEPT).and_then(|it| it.to_str().ok()).is_some_and(|it| it.contains("text/html"));
-    let as_json = |content: Value| listener_pages::page_response(format!("{content:#}\n").into(), "application/json", &parts.method);
+    let as_json = |content: Value| listener_paths::page_response(format!("{content:#}\n").into(), "application/json", &parts.method);
     let status = match &done {
         Some(Ok(CreatedApiKey { key: Some(_), .. })) => StatusCode::CREATED,
         Some(Err(why)) => Rejection::Account(*why).status(),
@@ -184,8 +184,8 @@ async fn overview(
     if let Some((key, _)) = valid.first().copied().or(keys.first()) {
         plan = key.identity().plan();
         let routes = context.snapshot.all_routes().filter(|live| live.providers.iter().any(|it| it.provider.method.is_api_key()));
-        let counted = listener_pages::caller_limits(environment, routes.map(|live| &**live), &admitted.checked, parts, key.identity());
-        limits = parsed(listener_pages::limits(environment, counted, key.identity()).await)["limits"].take();
+        let counted = listener_paths::caller_limits(environment, routes.map(|live| &**live), &admitted.checked, parts, key.identity());
+        limits = parsed(listener_paths::limits(environment, counted, key.identity()).await)["limits"].take();
         usage = environment.pages.usage.caller_page(&account.client, "this").await.map(parsed).unwrap_or_default();
     }
     let valid = valid.iter().map(|key| key_json(&key.1, if is_current(key) { "active" } else { "replaced" }));

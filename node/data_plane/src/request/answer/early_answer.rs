@@ -1,7 +1,7 @@
 //! Answers requests that end before a route's action runs, such as CORS preflights, redirects to HTTPS and requests for built-in paths.
 
 use super::{
-    listener_pages::{self, ListenerPage},
+    listener_paths::{self, ListenerPath},
     redirect,
 };
 use crate::{
@@ -27,7 +27,7 @@ use http::{HeaderValue, Method, Response, request::Parts};
 pub enum EarlyAnswer<'a> {
     Rejected(Rejection),
     /// The request is for a built-in path of the listener, such as `/metrics`.
-    Page(ListenerPage, Box<CheckedRequest<'a>>),
+    Page(ListenerPath, Box<CheckedRequest<'a>>),
     /// A request for a path of the browser login, such as its callback, or a navigation that is redirected to sign in.
     Login(Box<LoginVisit>),
     /// A CORS preflight for this method.
@@ -76,7 +76,7 @@ pub(in crate::request) async fn respond(
             }
             // A limit may count by a forwarded header.
             checked.write_origin(&mut parts.headers);
-            apart(|| listener_pages::serve_page(page, &checked, parts, body, context)).await
+            apart(|| listener_paths::serve_page(page, &checked, parts, body, context)).await
         }
         EarlyAnswer::Login(visit) => Box::pin(login::respond(visit, body, context)).await,
         EarlyAnswer::Preflight { cors, method } => Ok(own_answer(cors::preflight_response(cors, &parts.headers, &method), context)),

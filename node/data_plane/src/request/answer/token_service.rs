@@ -44,7 +44,7 @@ use std::{
 pub(crate) const BODY_MAX: usize = 16 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TokenPage {
+pub enum TokenPath {
     Token,
     /// Token revocation (RFC 7009).
     Revoke,
@@ -88,7 +88,7 @@ pub struct TokenService {
     pub used_assertions: UsedAssertions,
 }
 
-impl TokenPage {
+impl TokenPath {
     /// Returns the token service's page at this path, such as `/auth`, if the listener serves it.
     pub(crate) fn of(path: &str, listener: &ListenerConfig, tokens: &TokensConfig) -> Option<Self> {
         if !listener.serve_auth && !listener.serve_jwks {
@@ -119,24 +119,24 @@ impl TokenPage {
 
 /// Answers a request to the token service. Returns the response, and the name of its OAuth error, if any.
 pub(crate) async fn respond(
-    page: TokenPage,
+    page: TokenPath,
     service: &Arc<TokenService>,
     config: &TokensConfig,
     request: &TokenRequest<'_>,
 ) -> (Response<Bytes>, Option<&'static str>) {
     let is_get = matches!(*request.method, Method::GET | Method::HEAD);
     let result = match page {
-        TokenPage::Keys | TokenPage::Metadata if !is_get => Err(OAuthError::method("GET, HEAD")),
-        TokenPage::Keys if service.records.is_incomplete() => {
+        TokenPath::Keys | TokenPath::Metadata if !is_get => Err(OAuthError::method("GET, HEAD")),
+        TokenPath::Keys if service.records.is_incomplete() => {
             Err(OAuthError::unavailable("this node does not have the signing keys of its cluster yet"))
         }
-        TokenPage::Keys => signing_keys::ensure(service).await.map(|()| service.records.keys.issued.jwks(service.world.wall_time())),
-        TokenPage::Metadata => Ok(metadata(config, &request.address)),
-        TokenPage::Token | TokenPage::Revoke | TokenPage::Introspect => {
+        TokenPath::Keys => signing_keys::ensure(service).await.map(|()| service.records.keys.issued.jwks(service.world.wall_time())),
+        TokenPath::Metadata => Ok(metadata(config, &request.address)),
+        TokenPath::Token | TokenPath::Revoke | TokenPath::Introspect => {
             let result = respond_to_form(page, service, config, request).await;
             let label = result.as_ref().map_or_else(OAuthError::label, |_| match page {
-                TokenPage::Revoke => "revoked",
-                TokenPage::Introspect => "introspected",
+                TokenPath::Revoke => "revoked",
+                TokenPath::Introspect => "introspected",
                 _ => "issued",
             });
             service.metrics.counter(&TOKEN_REQUESTS, &[label]).add(1);
@@ -159,7 +159,7 @@ pub(crate) async fn respond(
 }
 
 async fn respond_to_form(
-    page: TokenPage,
+    page: TokenPath,
     service: &Arc<TokenService>,
     config: &TokensConfig,
     request: &TokenRequest<'_>,
@@ -180,8 +180,8 @@ async fn respond_to_form(
     }
     let form = Form::parse(request.headers, request.body.as_deref())?;
     match page {
-        TokenPage::Revoke => revoke(service, config, request, &form).await,
-        TokenPage::Introspect => introspect(service, config, request, &form),
+        TokenPath::Revoke => revoke(service, config, request, &form).await,
+        TokenPath::Introspect => introspect(service, config, request, &form),
         _ => match form.require("grant_type")? {
             "client_credentials" => {
                 let client = authenticate(service, config, request, &form)?.ok_or_else(OAuthError::no_client)?;

@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 /// The built-in OpenID Connect paths, such as the callback, below the `path` of a browser login provider.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum LoginPage {
+enum LoginPath {
     Start,
     Callback,
     Logout,
@@ -42,7 +42,7 @@ enum LoginPage {
 
 /// A request that the browser login answers by itself: one for a login page, or one that a route has refused for want of a session.
 pub struct LoginVisit {
-    page: LoginPage,
+    page: LoginPath,
     /// The browser login providers that serve the request's login path: at least one, because several may share a path.
     logins: Vec<Arc<UsedLogin>>,
     site: Site,
@@ -87,7 +87,7 @@ impl Site {
 }
 
 impl LoginVisit {
-    fn new(page: LoginPage, logins: Vec<Arc<UsedLogin>>, checked: &CheckedRequest<'_>, parts: &Parts) -> Box<Self> {
+    fn new(page: LoginPath, logins: Vec<Arc<UsedLogin>>, checked: &CheckedRequest<'_>, parts: &Parts) -> Box<Self> {
         let said = |name: &str| parts.headers.get(name).map(|value| value.as_bytes());
         let is_intended = match parts.method {
             Method::POST => is_of_trusted_page(parts, checked, None),
@@ -113,7 +113,7 @@ impl LoginVisit {
     }
 
     pub(in crate::request) fn needs_body(&self) -> bool {
-        self.page == LoginPage::Backchannel
+        self.page == LoginPath::Backchannel
     }
 }
 
@@ -137,11 +137,11 @@ pub(in crate::request) fn begin<'a>(
 ) -> Result<(), EarlyAnswer<'a>> {
     checked.login_cookies = LoginCookies::take(&mut parts.headers);
     let (folder, page) = match checked.path.text.rsplit_once('/') {
-        Some((folder, "start")) => (folder, LoginPage::Start),
-        Some((folder, "callback")) => (folder, LoginPage::Callback),
-        Some((folder, "logout")) => (folder, LoginPage::Logout),
-        Some((folder, "done")) => (folder, LoginPage::Done),
-        Some((folder, "backchannel")) => (folder, LoginPage::Backchannel),
+        Some((folder, "start")) => (folder, LoginPath::Start),
+        Some((folder, "callback")) => (folder, LoginPath::Callback),
+        Some((folder, "logout")) => (folder, LoginPath::Logout),
+        Some((folder, "done")) => (folder, LoginPath::Done),
+        Some((folder, "backchannel")) => (folder, LoginPath::Backchannel),
         _ => return Ok(()),
     };
     let of_path = logins.all().filter(|used| *used.login.policy.path == *folder);
@@ -153,7 +153,7 @@ pub(in crate::request) fn begin<'a>(
     let visit = LoginVisit::new(page, found.into_iter().map(|(_, used)| used.clone()).collect(), checked, parts);
     // A session passes a ban on its address here, as it does on routes. The last page of a logout has none any more.
     let now = unix_seconds(hooks.wall_time());
-    if page != LoginPage::Done && visit.logins.iter().all(|used| visit.session_id(used, now).is_none()) {
+    if page != LoginPath::Done && visit.logins.iter().all(|used| visit.session_id(used, now).is_none()) {
         bans::check(checked, None, hooks)?;
     }
     Err(EarlyAnswer::Login(visit))
@@ -175,7 +175,7 @@ pub(in crate::request) fn refuse<'a>(
     if parts.method != Method::GET || !is_navigation(parts) {
         return why.into();
     }
-    let mut visit = LoginVisit::new(LoginPage::Start, vec![used.clone()], checked, parts);
+    let mut visit = LoginVisit::new(LoginPath::Start, vec![used.clone()], checked, parts);
     visit.target = format!("{}{}{}", checked.path.text, if checked.query.is_empty() { "" } else { "?" }, checked.query);
     visit.has_callback = serves(used, &format!("{}/callback", used.login.policy.path), checked, parts, arrival).is_some();
     visit.document = live.route.place.document().map(String::from);

@@ -31,7 +31,7 @@ const ENTRY_BYTES: usize = 512;
 
 /// A request to refresh a session's tokens. It holds a secret, so it cannot be printed.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct RefreshOrder {
+pub(crate) struct RefreshRequest {
     pub(crate) provider: String,
     /// The issuer of the tokens. Nodes may have different issuers under one provider name.
     pub(crate) issuer: String,
@@ -45,7 +45,7 @@ pub(crate) struct RefreshOrder {
 /// Access to the cluster member that refreshes a login session's tokens on behalf of all nodes.
 pub(crate) trait RefreshingMember: Send + Sync {
     /// Has the chosen member refresh a session, and returns its result as JSON. `None` if that member is this node or lacks the provider.
-    fn refresh<'a>(&'a self, order: &'a RefreshOrder) -> BoxFuture<'a, Option<Result<Bytes, LoginError>>>;
+    fn refresh<'a>(&'a self, order: &'a RefreshRequest) -> BoxFuture<'a, Option<Result<Bytes, LoginError>>>;
 }
 
 /// A running or finished refresh of a login session's tokens, with its start time and a channel for its result.
@@ -123,7 +123,7 @@ impl LiveLogin {
     /// the cluster member that refreshes for all nodes; without it, this node contacts the issuer itself.
     pub(crate) fn refresh(
         self: &Arc<Self>,
-        order: RefreshOrder,
+        order: RefreshRequest,
         outbound: &Arc<Outbound>,
         member: Option<Arc<dyn RefreshingMember>>,
     ) -> Refresh {

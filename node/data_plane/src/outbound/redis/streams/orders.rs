@@ -1,7 +1,7 @@
 //! Admin commands for a queue in Redis: counting, listing, replaying, deleting and moving its entries.
 
 use super::{READ_MAX, RedisQueue, SCRIPTS, Source, Streams, message_of};
-use crate::queues::{BrokerMessage, DeadLetterOrder, JobCount, LISTED_MAX, MessageId, describe_dead};
+use crate::queues::{BrokerMessage, DeadLetterCommand, JobCount, LISTED_MAX, MessageId, describe_dead};
 use api::queues::DeadLetter;
 use redis::RedisError;
 
@@ -66,12 +66,12 @@ impl RedisQueue<'_> {
 
     /// Runs an operator's command to list, replay or discard dead letters, and returns them for a list command. Dead letters that arrive
     /// meanwhile are not affected.
-    pub async fn order_dead_letters(&self, order: DeadLetterOrder, count: &JobCount) -> Result<Vec<DeadLetter>, String> {
+    pub async fn command_dead_letters(&self, order: DeadLetterCommand, count: &JobCount) -> Result<Vec<DeadLetter>, String> {
         let total = self.counts().await?.1;
         let mut from = Some("-".to_string());
         let mut listed = Vec::new();
         let mut left = total as usize;
-        if order == DeadLetterOrder::List {
+        if order == DeadLetterCommand::List {
             count.add(total);
             left = left.min(LISTED_MAX);
         }
@@ -81,7 +81,7 @@ impl RedisQueue<'_> {
             let entries;
             (from, entries) = self.entries(true, &at, READ_MAX.min(left)).await?;
             left -= entries.len();
-            let DeadLetterOrder::Take { id, replays } = order else {
+            let DeadLetterCommand::Take { id, replays } = order else {
                 listed.extend(
                     entries.into_iter().map(|(_, failure, it)| describe_dead(&it.into_dead_letter(failure, self.world.wall_time()))),
                 );

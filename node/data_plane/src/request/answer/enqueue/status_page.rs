@@ -5,7 +5,7 @@
 
 use crate::{
     cache::key::KeyWriter,
-    queues::{MessageId, Queue, QueueAction, QueueOrder, QueueRefusal, RequestState},
+    queues::{MessageId, Queue, QueueAction, QueueCommand, QueueRefusal, RequestState},
     request::{AdmittedRequest, Rejection, RequestContext, ResponseBody, features::cache},
 };
 use aws_lc_rs::digest;
@@ -52,7 +52,7 @@ pub(super) async fn respond(
     }
     let id = &ticket[..32];
     let action = QueueAction::State(format!("{:032x}", key_of(ticket, admitted, context)));
-    let order = QueueOrder { id: Some(id.into()), ..QueueOrder::new(&enqueue.queue.name, action) };
+    let order = QueueCommand { id: Some(id.into()), ..QueueCommand::new(&enqueue.queue.name, action) };
     let state = find_state(order, &ticket[64..], enqueue.queue.store.is_broker(), context).await.map_err(Rejection::Queue)?;
     let (word, status) = match state {
         RequestState::Waiting => ("waiting", None),
@@ -68,7 +68,7 @@ pub(super) async fn respond(
     Ok(response.body(ResponseBody::whole(if method == Method::HEAD { Bytes::new() } else { body.into() })).expect("its parts are valid"))
 }
 
-async fn find_state(order: QueueOrder, taker: &str, is_in_broker: bool, context: &RequestContext) -> Result<RequestState, QueueRefusal> {
+async fn find_state(order: QueueCommand, taker: &str, is_in_broker: bool, context: &RequestContext) -> Result<RequestState, QueueRefusal> {
     let environment = &context.connection.environment;
     // Just after a start, nothing else may have named the queue yet.
     environment.queues.get_or_add(&order.queue.as_str().into());
@@ -81,7 +81,7 @@ async fn find_state(order: QueueOrder, taker: &str, is_in_broker: bool, context:
         && !is_final
     {
         let _asking = environment.queues.questions.try_acquire().map_err(|_| QueueRefusal::StateUnavailable)?;
-        let answers = cluster.order_queue(&order).await;
+        let answers = cluster.command_queue(&order).await;
         let has_answered = answers.iter().any(|it| is_taker(&it.member) && it.page.as_ref().is_ok_and(|page| page["error"].is_null()));
         is_taker_away |= !has_answered && cluster.knows_other(is_taker);
         pages.extend(answers.into_iter().filter_map(|answer| answer.page.ok()));

@@ -1,7 +1,7 @@
 //! Implements the authorization code flow (OpenID Connect Core, section 3.1): redirects a browser to the issuer, and creates a session when
 //! the browser returns.
 
-use super::{LoginPage, LoginVisit, cookies::CookieJar, logout, refusal_page::start_link};
+use super::{LoginPath, LoginVisit, cookies::CookieJar, logout, refusal_page::start_link};
 use crate::{
     live::{auth::GrantError, snapshot::UsedLogin},
     outbound::upstream_credentials::form,
@@ -57,16 +57,16 @@ pub(in crate::request) async fn respond(
     context.report.unrouted = Unrouted::OwnPage;
     context.has_unread_body |= visit.needs_body();
     // A logout is needed under overload, too.
-    if matches!(visit.page, LoginPage::Start | LoginPage::Callback) {
+    if matches!(visit.page, LoginPath::Start | LoginPath::Callback) {
         pressure::admit(context, || Importance::Normal)?;
     }
     let result = match visit.page {
-        LoginPage::Backchannel => logout::by_issuer(&visit, body, context).await,
-        LoginPage::Logout => logout::by_user(&visit, context).await,
+        LoginPath::Backchannel => logout::by_issuer(&visit, body, context).await,
+        LoginPath::Logout => logout::by_user(&visit, context).await,
         _ if context.method() != Method::GET => Err(invalid("this page requires GET")),
-        LoginPage::Start => start(&visit, context).await,
-        LoginPage::Callback => callback(&visit, context).await,
-        LoginPage::Done => logout::done(&visit, context).await,
+        LoginPath::Start => start(&visit, context).await,
+        LoginPath::Callback => callback(&visit, context).await,
+        LoginPath::Done => logout::done(&visit, context).await,
     };
     let mut response = result.map_err(|Failure(refusal, why)| {
         visit.logins[0].login.count("failed");

@@ -3,7 +3,7 @@
 use super::{Site, cookies::CookieJar};
 use crate::{
     live::{
-        auth::{GrantError, HeaderEdit, LiveLogin, RefreshOrder, RefreshingMember},
+        auth::{GrantError, HeaderEdit, LiveLogin, RefreshRequest, RefreshingMember},
         snapshot::LiveProvider,
     },
     outbound::upstream_credentials::secret_value,
@@ -127,7 +127,7 @@ pub(in crate::request) async fn renew(
         let (Standing::Due | Standing::NeedsRefresh, Some(token)) = (shown.standing, session.refresh.clone()) else { break };
         let issuer = login.policy.issuer.to_string();
         let subject = session.subject().into();
-        let order = RefreshOrder { provider: login.name().into(), issuer, session: session.id, round: session.round, subject, token };
+        let order = RefreshRequest { provider: login.name().into(), issuer, session: session.id, round: session.round, subject, token };
         let member = environment.cluster_node.clone().map(|member| member as Arc<dyn RefreshingMember>);
         let refresh = login.refresh(order, &environment.pages.outbound, member);
         let until = refresh.began + if shown.standing == Standing::Due { SHORT_WAIT } else { LONG_WAIT };

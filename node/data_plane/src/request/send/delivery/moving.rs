@@ -3,9 +3,9 @@
 //! The destination confirms each message before the source removes it, so a failure in between causes a duplicate delivery, never a loss.
 
 use crate::{
-    membership::member_pages::QueueOrders,
+    membership::member_api::QueueCommands,
     outbound::redis::RedisQueue,
-    queues::{JobCount, Message, MessageId, Position, Queue, QueueAction, QueueOrder, QueueRefusal, QueueStatus},
+    queues::{JobCount, Message, MessageId, Position, Queue, QueueAction, QueueCommand, QueueRefusal, QueueStatus},
     request::{Rejection, answer::enqueue, environment::RequestEnvironment},
 };
 use cluster::BoxFuture;
@@ -36,8 +36,8 @@ pub enum MoveError {
     NotTaken { id: MessageId, queue: Arc<str>, refusal: QueueRefusal },
 }
 
-impl QueueOrders for RequestEnvironment {
-    fn carry_out(self: Arc<Self>, order: QueueOrder) -> BoxFuture<'static, Value> {
+impl QueueCommands for RequestEnvironment {
+    fn carry_out(self: Arc<Self>, order: QueueCommand) -> BoxFuture<'static, Value> {
         Box::pin(async move {
             let QueueAction::Move(to) = &order.action else { return self.queues.carry_out(order).await };
             let Some(from) = self.queues.get(&order.queue) else { return Value::Null };

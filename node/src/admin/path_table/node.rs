@@ -1,13 +1,13 @@
 //! The admin API paths for the health, the metrics and the configuration of the node.
 
-use super::{AdminPage, HEALTH, NODE, PageChanges, get, operations, post};
+use super::{AdminPath, HEALTH, NODE, PathChanges, get, operations, post};
 use crate::admin::{explain::ExplainRequest, health::HealthProbe};
 use api::configuration::ReloadOptions;
 use config::AdminRole;
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/livez",
             operations: operations([get("isLive", "Whether the process works. If not, restart it.", |request, _| {
                 request.health_page(HealthProbe::Live)
@@ -15,7 +15,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .text()]),
             ..HEALTH
         },
-        AdminPage {
+        AdminPath {
             path: "/readyz",
             operations: operations([get("isReady", "Whether the node is ready for requests.", |request, _| {
                 request.health_page(HealthProbe::Ready)
@@ -23,7 +23,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .text()]),
             ..HEALTH
         },
-        AdminPage {
+        AdminPath {
             path: "/startupz",
             operations: operations([get("hasStarted", "Whether the node has finished its start.", |request, _| {
                 request.health_page(HealthProbe::Started)
@@ -31,7 +31,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .text()]),
             ..HEALTH
         },
-        AdminPage {
+        AdminPath {
             path: "/metrics",
             read_roles: &[AdminRole::Metrics],
             write_roles: &[AdminRole::Metrics],
@@ -40,17 +40,17 @@ pub(super) fn pages() -> Vec<AdminPage> {
             ),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/openapi.json",
             operations: operations([get("describe", "This document.", |request, _| request.openapi())]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/config",
             operations: operations([get("showConfig", "The configuration in effect, without secrets.", |request, _| request.config())]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/reload",
             operations: operations([post("reload", "Reads the configuration again, and returns what changed.", |request, _| {
                 request.reload()
@@ -58,17 +58,17 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .body::<ReloadOptions>()]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/routes",
             operations: operations([
                 get("listRoutes", "All routes.", |request, _| request.routes()).parameters(&["search", "service", "limit", "cursor"])
             ]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/explain",
             write_roles: &[AdminRole::Viewer],
-            changes: PageChanges::Nothing,
+            changes: PathChanges::Nothing,
             operations: operations([post("explain", "Explains how a request would be handled, without sending it.", |request, _| {
                 request.explain()
             })

@@ -1,10 +1,10 @@
 //! The admin API paths for traffic statistics, and for the summaries on the first page of the web console.
 
-use super::{AdminPage, CLUSTER, NODE, get, operations};
+use super::{AdminPath, CLUSTER, NODE, get, operations};
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/traffic",
             operations: operations([get(
                 "showTraffic",
@@ -13,7 +13,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             )]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cluster/{page}",
             operations: operations([get(
                 "showOfAllMembers",
@@ -22,7 +22,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             )]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/overview",
             operations: operations([get(
                 "showOverview",
@@ -31,7 +31,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             )]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/failures",
             operations: operations([get(
                 "listFailures",
@@ -40,7 +40,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             )]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cluster/failures",
             operations: operations([get("listClusterFailures", "The same of all members.", |request, _| request.cluster_failures())]),
             ..CLUSTER

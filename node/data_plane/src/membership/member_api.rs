@@ -1,6 +1,6 @@
 //! Types and traits for operators' requests about the cluster, and for the API requests that members send to each other.
 
-use crate::{queues::QueueOrder, telemetry::request_id::RequestId};
+use crate::{queues::QueueCommand, telemetry::request_id::RequestId};
 use api::members::{ClusterMember, SeenMembers};
 use bytes::Bytes;
 use cluster::BoxFuture;
@@ -45,7 +45,7 @@ pub enum ForgetRequest {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MemberPageRequest {
+pub struct MemberApiRequest {
     pub member: String,
     /// The admin API path that is requested from the member.
     pub path: String,
@@ -53,7 +53,7 @@ pub struct MemberPageRequest {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum MemberPageReply {
+pub enum MemberApiReply {
     Page {
         status: u16,
         content_type: String,
@@ -67,7 +67,7 @@ pub enum MemberPageReply {
 }
 
 /// The error message for a cluster member whose earlier release lacks the requested API path.
-pub const NO_SUCH_PAGE: &str = "its release does not have this API path";
+pub const NO_SUCH_PATH: &str = "its release does not have this API path";
 
 /// One member's JSON response to a request for an API path, or why there is none.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -79,29 +79,29 @@ pub struct MemberAnswer {
 }
 
 /// The pages of this node's admin API that other members may read.
-pub trait AdminPages: Send + Sync {
+pub trait AdminApiForMembers: Send + Sync {
     fn page(self: Arc<Self>, path: String, query: String, request_id: RequestId) -> BoxFuture<'static, Response<Bytes>>;
 }
 
 /// The internal API by which members pass on configuration documents and try out changes. `None` stands for an unknown path.
-pub trait DocumentPages: Send + Sync {
+pub trait DocumentApi: Send + Sync {
     fn page(self: Arc<Self>, page: String, query: String) -> BoxFuture<'static, Option<Bytes>>;
 }
 
-pub trait QueueOrders: Send + Sync {
+pub trait QueueCommands: Send + Sync {
     /// Carries out an operator's command for a queue. The JSON result is null if this node has no such queue, and has the field `error` if
     /// the command has failed.
-    fn carry_out(self: Arc<Self>, order: QueueOrder) -> BoxFuture<'static, Value>;
+    fn carry_out(self: Arc<Self>, order: QueueCommand) -> BoxFuture<'static, Value>;
 }
 
-pub trait DrainOrders: Send + Sync {
+pub trait DrainRequests: Send + Sync {
     /// Drains an endpoint or ends its drain. May wait for a reload that is under way.
-    fn carry_out(&self, order: &DrainOrder) -> DrainOutcome;
+    fn carry_out(&self, order: &DrainRequest) -> DrainOutcome;
 }
 
 /// An operator's order to drain an endpoint or to end its drain, as members pass it on.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct DrainOrder {
+pub struct DrainRequest {
     pub service: String,
     pub endpoint: String,
     pub draining: bool,
@@ -109,7 +109,7 @@ pub struct DrainOrder {
     pub force: bool,
 }
 
-/// A member's response to a [`DrainOrder`]. Its fields have no serde defaults, so that no unrelated JSON is parsed as a confirmation.
+/// A member's response to a [`DrainRequest`]. Its fields have no serde defaults, so that no unrelated JSON is parsed as a confirmation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum DrainOutcome {
@@ -117,8 +117,8 @@ pub enum DrainOutcome {
     Refused { why: String },
 }
 
-/// Why a request to another member's internal API for configuration documents, [`DocumentPages`], has failed.
-pub enum PageFailure {
+/// Why a request to another member's internal API for configuration documents, [`DocumentApi`], has failed.
+pub enum DocumentApiError {
     /// The cluster member runs a release that lacks the requested API path.
     Unknown,
     Unreachable(String),

@@ -6,7 +6,7 @@ mod envoy_service;
 
 use super::{
     caller_body::read_whole,
-    token_service::{self, TokenPage, TokenRequest, TokenService},
+    token_service::{self, TokenPath, TokenRequest, TokenService},
 };
 use crate::{
     live::{
@@ -52,7 +52,7 @@ use std::{
 
 /// A built-in path, such as `/metrics`, that a listener answers itself rather than through a route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ListenerPage {
+pub enum ListenerPath {
     Health(HealthProbe),
     Metrics,
     /// `/ratelimit/status`: what the caller has left of its limits.
@@ -60,7 +60,7 @@ pub enum ListenerPage {
     /// `/ratelimit/usage`: the usage of the caller's client.
     Usage,
     /// `/auth` and the other pages of the token service.
-    Token(TokenPage),
+    Token(TokenPath),
     /// The response to an ACME challenge.
     Challenge,
     /// The gRPC method that Envoy's rate limit filter calls.
@@ -77,7 +77,7 @@ pub enum HealthProbe {
 }
 
 /// What the listener's built-in paths, such as `/auth` and `/metrics`, need in addition to the request's context.
-pub struct ListenerPages {
+pub struct ListenerPaths {
     token_service: Arc<TokenService>,
     /// Sends requests to the issuers of logins.
     pub(in crate::request) outbound: Arc<Outbound>,
@@ -89,7 +89,7 @@ pub struct ListenerPages {
     refresh_metrics: Box<dyn Fn() + Send + Sync>,
 }
 
-impl ListenerPages {
+impl ListenerPaths {
     pub fn new(
         token_service: TokenService,
         outbound: Arc<Outbound>,
@@ -123,12 +123,12 @@ impl HealthProbe {
     }
 }
 
-impl ListenerPage {
+impl ListenerPath {
     /// Returns the built-in page, such as `/readyz`, at the request's path, if the listener serves it.
     #[inline]
     pub(crate) fn of(request: &CheckedRequest<'_>, listener: &ListenerConfig, tokens: &TokensConfig) -> Option<Self> {
         let path = &*request.path.text;
-        if let Some(page) = TokenPage::of(path, listener, tokens) {
+        if let Some(page) = TokenPath::of(path, listener, tokens) {
             return Some(Self::Token(page));
         }
         let (page, serves) = match path {
@@ -155,7 +155,7 @@ impl ListenerPage {
 }
 
 pub(in crate::request) async fn serve_page(
-    page: ListenerPage,
+    page: ListenerPath,
     checked: &CheckedRequest<'_>,
     parts: &Parts,
     body: IncomingBody,
@@ -163,19 +163,19 @@ pub(in crate::request) async fn serve_page(
 ) -> Result<Response<ResponseBody>, Rejection> {
     let environment = context.connection.environment.clone();
     context.report.unrouted = match page {
-        ListenerPage::Health(_) | ListenerPage::Metrics => Unrouted::Monitoring,
-        ListenerPage::Limits
-        | ListenerPage::Usage
-        | ListenerPage::Token(_)
-        | ListenerPage::Challenge
-        | ListenerPage::EnvoyLimits
-        | ListenerPage::Resource => Unrouted::OwnPage,
+        ListenerPath::Health(_) | ListenerPath::Metrics => Unrouted::Monitoring,
+        ListenerPath::Limits
+        | ListenerPath::Usage
+        | ListenerPath::Token(_)
+        | ListenerPath::Challenge
+        | ListenerPath::EnvoyLimits
+        | ListenerPath::Resource => Unrouted::OwnPage,
     };
     let response = match page {
-        ListenerPage::Token(page) => token_response(page, &environment, checked, parts, body, context).await?,
-        ListenerPage::EnvoyLimits => envoy_service::respond(&environment, body, context).await?,
-        ListenerPage::Health(probe) => health_response(probe.passes(&environment.status), &parts.method),
-        ListenerPage::Resource => {
+        ListenerPath::Token(page) => token_response(page, &environment, checked, parts, body, context).await?,
+        ListenerPath::EnvoyLimits => envoy_service::respond(&environment, body, context).await?,
+        ListenerPath::Health(probe) => health_response(probe.passes(&environment.status), &parts.method),
+        ListenerPath::Resource => {
             let metadata =
                 crate::request::features::mcp::login::metadata(checked, parts, &context.connection.settings.listener, &context.snapshot);
             let mut response = page_response(metadata.ok_or(Rejection::NoRoute)?.to_string().into(), "application/json", &parts.method);
@@ -184,13 +184,13 @@ pub(in crate::request) async fn serve_page(
             }
             response
         }
-        ListenerPage::Challenge => {
+        ListenerPath::Challenge => {
             let answer = challenge_answer(&environment, checked, context).ok_or(Rejection::NoRoute)?;
             let mut response = page_response(answer.into(), "application/octet-stream", &parts.method);
             response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
             response
         }
-        ListenerPage::Metrics => {
+        ListenerPath::Metrics => {
             let rendered = offload(&*environment.world, {
                 let environment = environment.clone();
                 move || {
@@ -201,10 +201,10 @@ pub(in crate::request) async fn serve_page(
             .await;
             page_response(rendered.into(), metrics::CONTENT_TYPE, &parts.method)
         }
-        ListenerPage::Limits | ListenerPage::Usage => {
+        ListenerPath::Limits | ListenerPath::Usage => {
             let identity = caller(checked, parts, context)?;
             let shown = match page {
-                ListenerPage::Usage => own_usage(&environment, checked, &identity).await?,
+                ListenerPath::Usage => own_usage(&environment, checked, &identity).await?,
                 _ => {
                     let routes = context.snapshot.all_routes().filter(|live| !live.providers.is_empty());
                     let counted = caller_limits(&environment, routes.map(|live| &**live), checked, parts, &identity);
@@ -235,7 +235,7 @@ fn challenge_answer(environment: &RequestEnvironment, request: &CheckedRequest<'
 }
 
 async fn token_response(
-    page: TokenPage,
+    page: TokenPath,
     environment: &RequestEnvironment,
     checked: &CheckedRequest<'_>,
     parts: &Parts,

@@ -2,8 +2,8 @@
 
 use super::ClusterNode;
 use crate::{
-    membership::member_pages::{MemberAnswer, QueueOrders},
-    queues::QueueOrder,
+    membership::member_api::{MemberAnswer, QueueCommands},
+    queues::QueueCommand,
     records::{RecordWriteError, ReplicatedRecords, backlogs::NodeBacklog},
 };
 use bytes::Bytes;
@@ -19,12 +19,12 @@ impl ClusterNode {
         view.members.values().any(|member| member.name != view.me && is_named(&member.name))
     }
 
-    pub async fn order_queue(&self, order: &QueueOrder) -> Vec<MemberAnswer> {
-        self.ask_all_members(PAGE_PATH, &query_of(order)).await
+    pub async fn command_queue(&self, command: &QueueCommand) -> Vec<MemberAnswer> {
+        self.ask_all_members(PAGE_PATH, &query_of(command)).await
     }
 
-    pub async fn order_queue_at(&self, member: Arc<str>, order: &QueueOrder) -> MemberAnswer {
-        self.ask_member(member, PAGE_PATH, &query_of(order)).await
+    pub async fn command_queue_at(&self, member: Arc<str>, command: &QueueCommand) -> MemberAnswer {
+        self.ask_member(member, PAGE_PATH, &query_of(command)).await
     }
 
     pub async fn publish_backlog(&self, records: &Arc<ReplicatedRecords>, backlog: NodeBacklog) -> Result<(), RecordWriteError> {
@@ -40,13 +40,13 @@ impl ClusterNode {
     }
 }
 
-fn query_of(order: &QueueOrder) -> String {
-    config::percent::encode(&serde_json::json!(order).to_string()).to_string()
+fn query_of(command: &QueueCommand) -> String {
+    config::percent::encode(&serde_json::json!(command).to_string()).to_string()
 }
 
 /// Carries out an operator's queue command that a peer has forwarded, and returns the result as JSON. `None` for a command that this
 /// release does not know.
-pub(super) async fn page(queues: &Weak<dyn QueueOrders>, query: &str) -> Option<Bytes> {
-    let order = serde_json::from_slice(&config::percent::decode(query.as_bytes())).ok()?;
-    Some(queues.upgrade()?.carry_out(order).await.to_string().into())
+pub(super) async fn page(queues: &Weak<dyn QueueCommands>, query: &str) -> Option<Bytes> {
+    let command = serde_json::from_slice(&config::percent::decode(query.as_bytes())).ok()?;
+    Some(queues.upgrade()?.carry_out(command).await.to_string().into())
 }

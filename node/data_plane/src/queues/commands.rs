@@ -17,7 +17,7 @@ use std::{io, sync::Arc, time::UNIX_EPOCH};
 pub(crate) const LISTED_MAX: usize = 100;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct QueueOrder {
+pub struct QueueCommand {
     pub queue: String,
     pub action: QueueAction,
     /// The hexadecimal id of the one message that the command applies to, if it is limited to one.
@@ -29,7 +29,7 @@ pub struct QueueOrder {
 
 /// An operator's command to list, replay or discard the dead letters in a broker. An id limits it to one of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DeadLetterOrder {
+pub enum DeadLetterCommand {
     List,
     Take { id: Option<MessageId>, replays: bool },
 }
@@ -55,7 +55,7 @@ pub enum QueueAction {
     State(String),
 }
 
-impl QueueOrder {
+impl QueueCommand {
     pub fn new(queue: &str, action: QueueAction) -> Self {
         Self { queue: queue.into(), action, id: None, job: None }
     }
@@ -65,11 +65,11 @@ impl QueueOrder {
     }
 
     /// Returns the command as an operation on dead letters, or `None` if it is not about them.
-    pub fn for_dead_letters(&self) -> Option<DeadLetterOrder> {
+    pub fn for_dead_letters(&self) -> Option<DeadLetterCommand> {
         match self.action {
-            QueueAction::ListDead => Some(DeadLetterOrder::List),
+            QueueAction::ListDead => Some(DeadLetterCommand::List),
             QueueAction::Replay | QueueAction::Discard => {
-                Some(DeadLetterOrder::Take { id: self.message_id(), replays: self.action == QueueAction::Replay })
+                Some(DeadLetterCommand::Take { id: self.message_id(), replays: self.action == QueueAction::Replay })
             }
             _ => None,
         }

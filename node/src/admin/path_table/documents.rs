@@ -1,6 +1,6 @@
 //! The admin API paths for configuration documents, and for the routes, services and limits in them.
 
-use super::{AdminHandler, AdminOperation, AdminPage, CLUSTER, LIST, NODE, PageChanges, delete, get, operations, post};
+use super::{AdminHandler, AdminOperation, AdminPath, CLUSTER, LIST, NODE, PathChanges, delete, get, operations, post};
 use crate::documents::spec::PartKind::{Limit, Route, Service};
 use api::documents::{ChangeReport, DocumentFiles, Folder, PartSpec, RollbackTarget};
 use config::AdminRole;
@@ -8,7 +8,7 @@ use http::Method;
 
 const CHANGE: &[&str] = &["message", "dry_run", "impact", "now", "allow_open", "accept_refusals", "skip", "if-match", "if-none-match"];
 
-const CONFIG: AdminPage = AdminPage { write_roles: &[AdminRole::ConfigAdmin], changes: PageChanges::Documents, ..NODE };
+const CONFIG: AdminPath = AdminPath { write_roles: &[AdminRole::ConfigAdmin], changes: PathChanges::Documents, ..NODE };
 
 fn put(id: &'static str, summary: &'static str, handler: AdminHandler<ChangeReport>) -> AdminOperation {
     AdminOperation::new(Method::PUT, id, summary, handler).parameters(CHANGE)
@@ -18,16 +18,16 @@ fn remove(id: &'static str, summary: &'static str, handler: AdminHandler<ChangeR
     delete(id, summary, handler).parameters(CHANGE)
 }
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/documents",
             operations: operations([
                 get("listDocuments", "The documents of the cluster.", |request, _| request.list_documents()).parameters(LIST)
             ]),
             ..CONFIG
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/documents/{name}",
             operations: operations([
                 get("showDocument", "One document with its files.", |request, path| request.show_document(&path[0])),
@@ -40,10 +40,10 @@ pub(super) fn pages() -> Vec<AdminPage> {
             ]),
             ..CONFIG
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/documents/{name}/diff",
             write_roles: &[AdminRole::Viewer],
-            changes: PageChanges::Nothing,
+            changes: PathChanges::Nothing,
             operations: operations([post("diffDocument", "Says what a document would change, without changing it.", |request, path| {
                 request.diff_document(&path[0])
             })
@@ -52,7 +52,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .with_document()]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/documents/{name}/rollback",
             operations: operations([post("rollBack", "Applies an earlier revision again, without a trial.", |request, path| {
                 request.roll_back(&path[0])
@@ -61,7 +61,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .body::<RollbackTarget>()]),
             ..CONFIG
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/documents/{name}/revisions",
             operations: operations([get("listDocumentRevisions", "The history of one document, the latest first.", |request, path| {
                 request.list_revisions(Some(&path[0]))
@@ -69,21 +69,21 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .parameters(LIST)]),
             ..CONFIG
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/documents/{name}/revisions/{revision}",
             operations: operations([get("showRevision", "One revision with its files.", |request, path| {
                 request.show_revision(&path[0], &path[1])
             })]),
             ..CONFIG
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/documents/{name}/revisions/{revision}/diff",
             operations: operations([get("diffRevision", "The lines that a revision has changed.", |request, path| {
                 request.diff_revision(&path[0], &path[1])
             })]),
             ..CONFIG
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/changes",
             operations: operations([post("applyFolder", "Checks, tries and serves several documents as one change.", |request, _| {
                 request.apply_folder()
@@ -93,10 +93,10 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .with_folder()]),
             ..CONFIG
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/changes/diff",
             write_roles: &[AdminRole::Viewer],
-            changes: PageChanges::Nothing,
+            changes: PathChanges::Nothing,
             operations: operations([post("diffFolder", "Says what several documents would change together.", |request, _| {
                 request.diff_folder()
             })
@@ -105,7 +105,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .with_folder()]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/services",
             operations: operations([get(
                 "listServices",
@@ -115,7 +115,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .parameters(&["search", "limit", "cursor"])]),
             ..CONFIG
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/revisions",
             operations: operations([get("listRevisions", "The history of all documents, the latest first.", |request, _| {
                 request.list_revisions(None)
@@ -123,7 +123,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .parameters(LIST)]),
             ..CONFIG
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/config/conflicts",
             operations: operations([get(
                 "listConfigConflicts",
@@ -132,7 +132,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             )]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/routes/{id}",
             alias: Some("/routes/{id}"),
             operations: operations([
@@ -142,7 +142,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             ]),
             ..CONFIG
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/services/{name}",
             operations: operations([
                 get("showService", "One service.", |request, path| request.show_part(Service, &path[0])),
@@ -151,7 +151,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             ]),
             ..CONFIG
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/limits/{name}",
             operations: operations([
                 get("showLimit", "One named limit.", |request, path| request.show_part(Limit, &path[0])),

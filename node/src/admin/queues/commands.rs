@@ -11,9 +11,9 @@ use api::{
 use cluster::lock;
 use config::{AdminRole, GatewayConfig, QueueConfig, QueueStore};
 use data_plane::{
-    membership::member_pages::QueueOrders as _,
+    membership::member_api::QueueCommands as _,
     outbound::{amqp::AmqpClient, redis::RedisQueue},
-    queues::{DeadLetterOrder, JobCount, Queue, QueueAction, QueueOrder},
+    queues::{DeadLetterCommand, JobCount, Queue, QueueAction, QueueCommand},
 };
 use serde_json::Value;
 use std::{
@@ -25,14 +25,14 @@ use std::{
 const ROUNDS_MAX: usize = 12 * 3_600;
 
 /// A member's result of a command on a queue, or why that is not known. `None` if the member has no such queue.
-type OrderAnswer = Result<Option<QueueOrderResult>, String>;
+type CommandAnswer = Result<Option<QueueOrderResult>, String>;
 
 fn invalid(detail: impl ToString) -> AdminError {
     AdminError::InvalidBody { detail: detail.to_string() }
 }
 
 impl AdminRequest<'_> {
-    pub(in crate::admin) fn order_queue(self, queue: &str, action: QueueAction) -> AdminResult<QueueOrderReport> {
+    pub(in crate::admin) fn command_queue(self, queue: &str, action: QueueAction) -> AdminResult<QueueOrderReport> {
         self.query.expect_empty()?;
         let is_own = |gateway: Arc<GatewayConfig>| {
             gateway.queues.iter().any(|it| *it.config.name == *queue && self.operator.may_operate(&it.config.place))
@@ -40,16 +40,16 @@ impl AdminRequest<'_> {
         if action == QueueAction::Replay && !self.operator.has(AdminRole::Operator) && !self.backend.gateway().is_some_and(is_own) {
             return Err(self.operator.lacks_operator_role());
         }
-        let mut order = QueueOrder::new(queue, action);
-        if matches!(order.action, QueueAction::Replay | QueueAction::Discard | QueueAction::Remove) {
+        let mut command = QueueCommand::new(queue, action);
+        if matches!(command.action, QueueAction::Replay | QueueAction::Discard | QueueAction::Remove) {
             let chosen: ChosenMessages = self.body()?;
             let is_id = |id: &String| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
             if chosen.all == chosen.id.is_some() || !chosen.id.iter().all(is_id) {
                 return Err(invalid("give the `id` of a message, which has 32 hexadecimal digits, or say `all`"));
             }
-            order.id = chosen.id;
+            command.id = chosen.id;
         }
-        Ok(Reply::after(async move |waiting| order_all(waiting.node(), order).await.map(|done| Reply::json(&done))))
+        Ok(Reply::after(async move |waiting| order_all(waiting.node(), command).await.map(|done| Reply::json(&done))))
     }
 
     pub(in crate::admin) fn move_queue(self, queue: &str) -> AdminResult<QueueOrderReport> {
@@ -57,31 +57,31 @@ impl AdminRequest<'_> {
         if !self.backend.gateway().is_some_and(|gateway| gateway.queues.iter().any(|it| *it.config.name == *to)) {
             return Err(AdminError::NoQueue { name: to });
         }
-        self.order_queue(queue, QueueAction::Move(to))
+        self.command_queue(queue, QueueAction::Move(to))
     }
 
     pub(in crate::admin) fn forget_queue(self, queue: &str) -> AdminResult<QueueOrderReport> {
         let AbsentNode { node } = self.body()?;
-        self.order_queue(queue, QueueAction::Forget(node))
+        self.command_queue(queue, QueueAction::Forget(node))
     }
 }
 
 /// Runs an operator's command on a message queue at all members. Only some members may have files of the queue, and they may have them even
 /// while the queue is stored in a broker.
-pub(in crate::admin) async fn order_all(node: &Arc<Node>, mut order: QueueOrder) -> Result<QueueOrderReport, AdminError> {
-    if let QueueAction::Forget(name) = &order.action {
-        return forget(node, name, &order.queue).await;
+pub(in crate::admin) async fn order_all(node: &Arc<Node>, mut command: QueueCommand) -> Result<QueueOrderReport, AdminError> {
+    if let QueueAction::Forget(name) = &command.action {
+        return forget(node, name, &command.queue).await;
     }
     let snapshot = node.snapshot.load_full();
     let own_name = snapshot.gateway.node.name.clone();
-    let in_broker = snapshot.queue(&order.queue).map(|live| live.config.clone()).filter(|config| config.store.is_broker());
-    let shared = order_broker(node, in_broker.clone(), &order).await;
-    order.job = Some(node.world.random_u64());
+    let in_broker = snapshot.queue(&command.queue).map(|live| live.config.clone()).filter(|config| config.store.is_broker());
+    let shared = command_broker(node, in_broker.clone(), &command).await;
+    command.job = Some(node.world.random_u64());
 
     let is_for_broker = in_broker.is_some() && shared.is_some();
     let mut nodes = Vec::from_iter(shared.map(|result| MemberQueueResult { name: own_name.clone(), result }));
     let mut silent = Vec::new();
-    for (name, answer) in order_members(node, own_name, &order).await {
+    for (name, answer) in command_members(node, own_name, &command).await {
         match answer {
             Ok(Some(result)) if !is_for_broker || result.count > Some(0) => nodes.push(MemberQueueResult { name, result }),
             Err(why) if !is_for_broker => silent.push(SilentMember { name: name.to_string(), why }),
@@ -90,24 +90,24 @@ pub(in crate::admin) async fn order_all(node: &Arc<Node>, mut order: QueueOrder)
     }
 
     if nodes.is_empty() && silent.is_empty() {
-        return Err(AdminError::NoQueue { name: order.queue });
+        return Err(AdminError::NoQueue { name: command.queue });
     }
     Ok(QueueOrderReport { nodes, silent })
 }
 
 /// Sends an operator's command on a message queue to all members, and polls those that are still working on it. This node's answer comes
 /// first.
-async fn order_members(node: &Node, own_name: Arc<str>, order: &QueueOrder) -> Vec<(Arc<str>, OrderAnswer)> {
+async fn command_members(node: &Node, own_name: Arc<str>, command: &QueueCommand) -> Vec<(Arc<str>, CommandAnswer)> {
     let of_others = async {
         let Some(cluster) = &node.cluster_node else { return BTreeMap::new() };
-        let mut answers = [cluster.order_queue(order).await, cluster.gone_members(node.world.now())].concat();
+        let mut answers = [cluster.command_queue(command).await, cluster.gone_members(node.world.now())].concat();
         let mut pages = BTreeMap::new();
         for _ in 0..ROUNDS_MAX {
             let mut asking = Vec::new();
             for answer in answers {
                 let page = answer.page.and_then(read_answer);
                 if matches!(&page, Ok(Some(result)) if result.running) {
-                    asking.push(cluster.order_queue_at(answer.member.clone(), order));
+                    asking.push(cluster.command_queue_at(answer.member.clone(), command));
                 }
                 pages.insert(answer.member, page);
             }
@@ -118,34 +118,34 @@ async fn order_members(node: &Node, own_name: Arc<str>, order: &QueueOrder) -> V
         }
         pages
     };
-    let (own, others) = tokio::join!(biased; node.requests.clone().carry_out(QueueOrder { job: None, ..order.clone() }), of_others);
+    let (own, others) = tokio::join!(biased; node.requests.clone().carry_out(QueueCommand { job: None, ..command.clone() }), of_others);
     [(own_name, read_answer(own))].into_iter().chain(others).collect()
 }
 
-fn read_answer(page: Value) -> OrderAnswer {
+fn read_answer(page: Value) -> CommandAnswer {
     serde_json::from_value(page).map_err(|error| error.to_string())
 }
 
 /// Carries out an operator's queue command at the message broker. All nodes share the broker, so only one does it. `None` if no broker is
 /// concerned.
-async fn order_broker(node: &Arc<Node>, config: Option<Arc<QueueConfig>>, order: &QueueOrder) -> Option<QueueOrderResult> {
-    let queue = node.requests.queues.get(&order.queue)?;
+async fn command_broker(node: &Arc<Node>, config: Option<Arc<QueueConfig>>, command: &QueueCommand) -> Option<QueueOrderResult> {
+    let queue = node.requests.queues.get(&command.queue)?;
     let node = node.clone();
     let own = queue.clone();
     let is_left_in_redis = queue.status().left_in_redis.is_some();
     let is_in_redis = is_left_in_redis || config.as_ref().is_some_and(|config| matches!(config.store, QueueStore::Redis { .. }));
-    match order.action.clone() {
+    match command.action.clone() {
         QueueAction::Move(to) if is_left_in_redis => Some(
             queue
                 .jobs
                 .run(None, |count| async move { node.requests.move_stream(&own, &to, &count).await.map_err(|error| error.to_string()) })
                 .await,
         ),
-        QueueAction::Move(to) if config.is_some() && to != order.queue => Some(QueueOrderResult::failed(
+        QueueAction::Move(to) if config.is_some() && to != command.queue => Some(QueueOrderResult::failed(
             "messages are moved out of Redis once their queue is gone from the configuration, and out of no other broker",
         )),
         QueueAction::Remove if is_in_redis => {
-            let id = order.message_id();
+            let id = command.message_id();
             Some(queue.jobs.run(None, |count| async move { stream(&node, &own).remove_waiting(id, &count).await }).await)
         }
         QueueAction::Remove => {
@@ -155,17 +155,17 @@ async fn order_broker(node: &Arc<Node>, config: Option<Arc<QueueConfig>>, order:
             if !is_in_redis && config.is_none() {
                 return None;
             }
-            let order = order.for_dead_letters()?;
+            let command = command.for_dead_letters()?;
             let listed = Arc::new(Mutex::new(Vec::new()));
             let found = listed.clone();
             let visit = |count| async move {
                 let config = if is_in_redis { None } else { config };
-                let letters = visit_dead_letters(&node, &own, config, order, &count).await?;
+                let letters = visit_dead_letters(&node, &own, config, command, &count).await?;
                 *lock(&found) = letters;
                 Ok(())
             };
             let mut result = queue.jobs.run(None, visit).await;
-            if order == DeadLetterOrder::List {
+            if command == DeadLetterCommand::List {
                 result.dead = Some(std::mem::take(&mut *lock(&listed)));
             }
             Some(result)
@@ -182,13 +182,13 @@ async fn visit_dead_letters(
     node: &Node,
     queue: &Arc<Queue>,
     config: Option<Arc<QueueConfig>>,
-    order: DeadLetterOrder,
+    command: DeadLetterCommand,
     count: &JobCount,
 ) -> Result<Vec<DeadLetter>, String> {
     let name = node.snapshot.load().gateway.node.name.clone();
     match config.as_ref().and_then(|config| AmqpClient::new(&node.outbound, queue, config, &name)) {
-        Some(client) => client.order_dead_letters(order, count).await,
-        None => stream(node, queue).order_dead_letters(order, count).await,
+        Some(client) => client.command_dead_letters(command, count).await,
+        None => stream(node, queue).command_dead_letters(command, count).await,
     }
 }
 

@@ -1,12 +1,12 @@
 //! The admin API paths for authentication providers, certificates, the tokens of operators, and the audit log.
 
-use super::{ADMINS, AdminPage, CLIENTS, GUARDED, LIST, NODE, ONCE, PageChanges, TOKENS, WAIT, delete, get, operations, post};
+use super::{ADMINS, AdminPath, CLIENTS, GUARDED, LIST, NODE, ONCE, PathChanges, TOKENS, WAIT, delete, get, operations, post};
 use api::auth::{CallerToForget, LogoutOrder, NewToken};
 use config::AdminRole;
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/auth",
             operations: operations([get(
                 "listProviders",
@@ -15,7 +15,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             )]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/auth/logout",
             operations: operations([post("endSessions", "Ends all sessions that a user has in browsers, on all nodes.", |request, _| {
                 request.end_sessions()
@@ -24,7 +24,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .body::<LogoutOrder>()]),
             ..CLIENTS
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/auth/forget",
             operations: operations([post(
                 "forgetCaller",
@@ -35,7 +35,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .body::<CallerToForget>()]),
             ..CLIENTS
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/certificates",
             operations: operations([get(
                 "listCertificates",
@@ -44,7 +44,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             )]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/certificates/{name}/renew",
             operations: operations([post(
                 "renewCertificate",
@@ -54,10 +54,10 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .status(202)]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/conflicts",
             write_roles: &[AdminRole::Operator],
-            changes: PageChanges::Node,
+            changes: PathChanges::Node,
             operations: operations([get(
                 "listConflicts",
                 "Changes that were overwritten by concurrent ones, as seen by this node.",
@@ -65,7 +65,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             )]),
             ..CLIENTS
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/tokens",
             operations: operations([
                 get("listTokens", "The tokens of operators, without their secrets.", |request, _| request.tokens()),
@@ -76,14 +76,14 @@ pub(super) fn pages() -> Vec<AdminPage> {
             ]),
             ..TOKENS
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/tokens/{id}",
             operations: operations([
                 delete("revokeToken", "Revokes a token for good.", |request, path| request.revoke_token(&path[0])).parameters(GUARDED)
             ]),
             ..TOKENS
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/audit",
             operations: operations([get("listAudit", "The audit log: changes made on all nodes, the latest first.", |request, _| {
                 request.audit()

@@ -1,11 +1,11 @@
 //! The admin API paths for recent requests and events.
 
-use super::{AdminPage, CLUSTER, EVENTS, NODE, get, operations};
+use super::{AdminPath, CLUSTER, EVENTS, NODE, get, operations};
 use crate::admin::query::REQUEST_PARAMETERS;
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/requests",
             operations: operations([get(
                 "listRequests",
@@ -15,13 +15,13 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .parameters(REQUEST_PARAMETERS)]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cluster/requests",
             operations: operations([get("listClusterRequests", "The same of all members.", |request, _| request.cluster_requests())
                 .parameters(REQUEST_PARAMETERS)]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/events",
             operations: operations([get(
                 "listEvents",
@@ -31,7 +31,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .parameters(EVENTS)]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cluster/events",
             operations: operations([get(
                 "listClusterEvents",

@@ -1,16 +1,16 @@
 //! The admin API paths for rate limits, quotas and concurrency limits.
 
-use super::{AdminPage, LIST, NODE, PageScope, get, operations, post};
+use super::{AdminPath, LIST, NODE, PathScope, get, operations, post};
 use api::limits::LimitKeyToReset;
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/limits",
             operations: operations([get("listLimits", "All limits with their counters.", |request, _| request.limits()).parameters(LIST)]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/limits/{name}/keys",
             operations: operations([get(
                 "listRefused",
@@ -20,7 +20,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .parameters(&["top"])]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/limits/{name}/reset",
             operations: operations([post("resetLimit", "Resets one key of a limit, as if it had used nothing.", |request, path| {
                 request.reset(&path[0])
@@ -28,16 +28,16 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .body::<LimitKeyToReset>()]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/limits/status",
             alias: Some("/ratelimit/status"),
             operations: operations([get("showUsage", "The usage of one key of a limit in the cluster.", |request, _| request.usage())
                 .parameters(&["limit", "key"])]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/accounts/{key}",
-            scope: PageScope::Internal,
+            scope: PathScope::Internal,
             operations: operations([get(
                 "showAccount",
                 "What this node, as the owner of a limit's key, has counted for it.",
@@ -45,7 +45,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             )]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/limit-totals",
             operations: operations([get("listLimitTotals", "Only the counters of the limits in use.", |request, _| {
                 request.limit_totals()

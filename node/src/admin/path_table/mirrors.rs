@@ -1,10 +1,10 @@
 //! The admin API paths for traffic mirroring.
 
-use super::{AdminPage, CLUSTER, NODE, get, operations};
+use super::{AdminPath, CLUSTER, NODE, get, operations};
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/mirrors",
             operations: operations([get(
                 "listMirrors",
@@ -14,7 +14,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .parameters(&["route"])]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cluster/mirrors",
             operations: operations([
                 get("listClusterMirrors", "The sums of all members.", |request, _| request.cluster_mirrors()).parameters(&["route"])

@@ -1,15 +1,15 @@
 //! The admin API path for Kubernetes objects.
 
-use super::{AdminPage, NODE, PageChanges, operations, post};
+use super::{AdminPath, NODE, PathChanges, operations, post};
 use api::documents::ObjectsDraft;
 use config::AdminRole;
 
-pub(super) fn pages() -> Vec<AdminPage> {
-    vec![AdminPage {
+pub(super) fn pages() -> Vec<AdminPath> {
+    vec![AdminPath {
         path: "/v1/objects/diff",
         // A draft may name the ConfigMaps of any namespace.
         write_roles: &[AdminRole::ConfigAdmin],
-        changes: PageChanges::Nothing,
+        changes: PathChanges::Nothing,
         operations: operations([post(
             "diffObjects",
             "Says what Kubernetes objects would change at this node, without changing it.",

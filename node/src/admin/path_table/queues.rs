@@ -1,67 +1,67 @@
 //! The admin API paths for message queues.
 
-use super::{AdminPage, CLUSTER, NODE, OF_DOCUMENTS, get, operations, post};
+use super::{AdminPath, CLUSTER, NODE, OF_DOCUMENTS, get, operations, post};
 use api::queues::{AbsentNode, ChosenMessages, MoveTarget};
 use data_plane::queues::QueueAction;
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/queues",
             operations: operations([get("listQueues", "What waits in the queues of this node.", |request, _| request.queues())]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cluster/queues",
             operations: operations([get("listClusterQueues", "The same for each member.", |request, _| request.cluster_queues())]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/queues/{name}/pause",
             operations: operations([post("pauseQueue", "Stops delivery on all members. Requests are still stored.", |request, at| {
-                request.order_queue(&at[0], QueueAction::Pause)
+                request.command_queue(&at[0], QueueAction::Pause)
             })]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/queues/{name}/resume",
             operations: operations([post("resumeQueue", "Ends the pause.", |request, at| {
-                request.order_queue(&at[0], QueueAction::Resume)
+                request.command_queue(&at[0], QueueAction::Resume)
             })]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/queues/{name}/dead",
             operations: operations([get("listDeadLetters", "The first hundred dead letters of each member.", |request, at| {
-                request.order_queue(&at[0], QueueAction::ListDead)
+                request.command_queue(&at[0], QueueAction::ListDead)
             })]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/queues/{name}/replay",
             operations: operations([post("replayDeadLetters", "Puts dead letters at the end of the queue.", |request, at| {
-                request.order_queue(&at[0], QueueAction::Replay)
+                request.command_queue(&at[0], QueueAction::Replay)
             })
             .body::<ChosenMessages>()]),
             ..OF_DOCUMENTS
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/queues/{name}/discard",
             operations: operations([post("discardDeadLetters", "Deletes dead letters.", |request, at| {
-                request.order_queue(&at[0], QueueAction::Discard)
+                request.command_queue(&at[0], QueueAction::Discard)
             })
             .body::<ChosenMessages>()]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/queues/{name}/remove",
             operations: operations([post("removeMessages", "Deletes waiting messages.", |request, at| {
-                request.order_queue(&at[0], QueueAction::Remove)
+                request.command_queue(&at[0], QueueAction::Remove)
             })
             .body::<ChosenMessages>()]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/queues/{name}/move",
             operations: operations([post("moveMessages", "Gives all messages to another queue.", |request, at| {
                 request.move_queue(&at[0])
@@ -69,7 +69,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .body::<MoveTarget>()]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/queues/{name}/forget",
             operations: operations([post("forgetMessages", "Stops showing what an absent node has left behind.", |request, at| {
                 request.forget_queue(&at[0])

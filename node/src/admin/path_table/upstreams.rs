@@ -1,30 +1,30 @@
 //! The admin API paths for services and their endpoints.
 
-use super::{AdminPage, CLUSTER, NODE, get, operations, post};
+use super::{AdminPath, CLUSTER, NODE, get, operations, post};
 use api::upstreams::{DrainRequest, UndrainRequest};
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/upstreams",
             operations: operations([get("listUpstreams", "All services with their endpoints and the health of each.", |request, _| {
                 request.upstreams()
             })]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/upstreams/{service}",
             operations: operations([get("showUpstream", "One of them.", |request, path| request.upstream(&path[0]))]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cluster/upstreams/{service}",
             operations: operations([get("showClusterUpstream", "The same as each member sees it.", |request, path| {
                 request.cluster_upstream(&path[0])
             })]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/upstreams/{service}/endpoints/{endpoint}/drain",
             operations: operations([post(
                 "drainEndpoint",
@@ -34,7 +34,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .body::<DrainRequest>()]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/upstreams/{service}/endpoints/{endpoint}/undrain",
             operations: operations([post("undrainEndpoint", "Lets an endpoint get new requests again.", |request, path| {
                 request.undrain(&path[0], &path[1])

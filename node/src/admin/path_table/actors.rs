@@ -1,29 +1,29 @@
 //! The admin API paths for actors (supervised background tasks) and drills (injected faults).
 
-use super::{AdminPage, NODE, get, operations, post};
+use super::{AdminPath, NODE, get, operations, post};
 use api::actors::DrillRequest;
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/actors",
             operations: operations([get("listActors", "The actors of the node.", |request, _| request.actors())
                 .parameters(&["depth", "under", "kind", "limit", "cursor"])]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/actors/{id}",
             operations: operations([get("showActor", "One actor with its state.", |request, path| request.actor(&path[0]))]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/actors/{id}/history",
             operations: operations([get("showLives", "Each start of an actor, and how it ended.", |request, path| {
                 request.history(&path[0])
             })]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/drills",
             operations: operations([post(
                 "drill",

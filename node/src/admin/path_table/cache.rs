@@ -1,23 +1,23 @@
 //! The admin API paths for the response cache.
 
-use super::{AdminPage, CLUSTER, NODE, OF_DOCUMENTS, get, operations, post};
+use super::{AdminPath, CLUSTER, NODE, OF_DOCUMENTS, get, operations, post};
 use api::cache::PurgeOrder;
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/cache",
             operations: operations([get("showCache", "What the cache of this node holds and has done, by route.", |request, _| {
                 request.cache()
             })]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cluster/cache",
             operations: operations([get("showClusterCache", "The sums of all members.", |request, _| request.cluster_cache())]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cache/purge",
             operations: operations([post(
                 "purge",

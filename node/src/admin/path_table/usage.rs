@@ -1,12 +1,12 @@
 //! The admin API paths for clients' usage statistics, and for the callers of each API version.
 
-use super::{AdminPage, CLIENTS, CLUSTER, NODE, get, operations};
+use super::{AdminPath, CLIENTS, CLUSTER, NODE, get, operations};
 
 const PARAMETERS: &[&str] = &["client", "route", "by", "since", "until", "month", "top", "order", "format", "limit", "cursor"];
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/versions",
             operations: operations([get(
                 "listVersions",
@@ -15,12 +15,12 @@ pub(super) fn pages() -> Vec<AdminPage> {
             )]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cluster/versions",
             operations: operations([get("listClusterVersions", "The same of all members.", |request, _| request.cluster_versions())]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/usage",
             read_roles: CLIENTS.read_roles,
             operations: operations([get(

@@ -1,22 +1,22 @@
 //! The admin API paths for the list of current health problems.
 
-use super::{AdminPage, CLUSTER, NODE, get, operations};
+use super::{AdminPath, CLUSTER, NODE, get, operations};
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/problems",
             operations: operations([get("listProblems", "What is wrong at this node.", |request, _| request.problems())]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cluster/problems",
             operations: operations([get("listClusterProblems", "The same of all members, as `shoal status` shows it.", |request, _| {
                 request.cluster_problems()
             })]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/outcomes/{kind}/{name}",
             operations: operations([get(
                 "showOutcomes",
@@ -25,7 +25,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             )]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cluster/outcomes/{kind}/{name}",
             operations: operations([get("showClusterOutcomes", "The same, summed over all members.", |request, path| {
                 request.cluster_outcomes(&path[0])

@@ -1,14 +1,14 @@
 //! The admin API paths for the members of the cluster.
 
-use super::{ADMINS, AdminPage, CLUSTER, LIST, NODE, get, operations, post};
+use super::{ADMINS, AdminPath, CLUSTER, LIST, NODE, get, operations, post};
 use api::{
     keyring::{LockOutRequest, RotationRequest},
     members::{GoneMembers, JoinRequest, LeaveRequest},
 };
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/members",
             operations: operations([get("listMembers", "The members of the cluster, as this node sees them.", |request, _| {
                 request.members()
@@ -16,64 +16,64 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .parameters(LIST)]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/members/{name}",
             operations: operations([get("showMember", "One member.", |request, path| request.member(&path[0]))]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/members/{name}/{*page}",
             operations: operations([get("askMember", "A page of another member.", |request, path| {
                 request.member_page(&path[0], &path[1])
             })]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/members/join",
             operations: operations([post("join", "Connects to another node of the cluster.", |request, _| request.join())
                 .body::<JoinRequest>()
                 .status(202)]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/members/forget",
             operations: operations([post("forget", "Removes members that will not come back.", |request, _| request.forget())
                 .body::<GoneMembers>()
                 .status(202)]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cluster/rotate",
             operations: operations([
                 post("rotateSecret", "Rotates a secret on all members.", |request, _| request.rotate_secret()).body::<RotationRequest>()
             ]),
             ..ADMINS
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/cluster/lock-out",
             operations: operations([
                 post("lockOut", "Locks a node out for good.", |request, _| request.lock_out()).body::<LockOutRequest>()
             ]),
             ..ADMINS
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/views",
             operations: operations([get("listViews", "The members that each member sees.", |request, _| request.views())]),
             ..CLUSTER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/sees",
             operations: operations([get("showView", "The members that this node sees.", |request, _| request.sees())]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/force-ready",
             operations: operations([post("forceReady", "Makes the node stop waiting for its cluster.", |request, _| {
                 request.force_ready()
             })]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/leave",
             operations: operations([post("leave", "Makes the node leave and end.", |request, _| request.leave())
                 .body::<LeaveRequest>()

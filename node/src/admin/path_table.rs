@@ -1,6 +1,6 @@
 //! The table of admin API paths, called pages. Routing, permission checks, the `Allow` header and the OpenAPI document are derived from it.
 //!
-//! A new page needs one entry in a file in `page_table/`, and one method of [`AdminRequest`] for each operation. The type that this method
+//! A new page needs one entry in a file in `path_table/`, and one method of [`AdminRequest`] for each operation. The type that this method
 //! returns is the schema of the reply.
 
 mod actors;
@@ -29,7 +29,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use std::sync::LazyLock;
 
 /// One path of the admin API with its operations.
-pub(super) struct AdminPage {
+pub(super) struct AdminPath {
     /// The path template. `{name}` stands for one segment, and `{*name}` at the end for the rest of the path, which may be empty.
     pub(super) path: &'static str,
     /// An older path of the page, which still works.
@@ -38,13 +38,13 @@ pub(super) struct AdminPage {
     pub(super) read_roles: &'static [AdminRole],
     /// The roles of which an operator needs one for methods other than GET and HEAD.
     pub(super) write_roles: &'static [AdminRole],
-    pub(super) scope: PageScope,
-    pub(super) changes: PageChanges,
+    pub(super) scope: PathScope,
+    pub(super) changes: PathChanges,
     pub(super) operations: &'static [AdminOperation],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum PageScope {
+pub(super) enum PathScope {
     /// A health check. It is answered without a token and under any host name, because load balancers have neither.
     Health,
     /// The console's files and its sign-in, which need no token.
@@ -59,7 +59,7 @@ pub(super) enum PageScope {
 
 /// The kind of state that a request to an admin API path changes, if its method is not GET or HEAD.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum PageChanges {
+pub(super) enum PathChanges {
     Nothing,
     Node,
     /// The request changes replicated records, such as clients and API keys. Such changes wait for the disk, one after the other.
@@ -102,9 +102,9 @@ pub(super) type UntypedHandler = dyn Fn(AdminRequest<'_>, &[String]) -> Result<A
 
 pub(super) type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
 
-impl AdminPage {
+impl AdminPath {
     pub(super) fn is_open_to_members(&self) -> bool {
-        matches!(self.scope, PageScope::Node | PageScope::Internal)
+        matches!(self.scope, PathScope::Node | PathScope::Internal)
     }
 
     /// Returns the page's operation for a method. HEAD is allowed wherever GET is.
@@ -194,35 +194,35 @@ const GUARDED: &[&str] = &["wait", "timeout", "if-match"];
 /// The role list that admits an operator with any admin role, because every other role includes one of these two.
 const SOME: &[AdminRole] = &[AdminRole::Metrics, AdminRole::ClientAdmin];
 
-const NODE: AdminPage = AdminPage {
+const NODE: AdminPath = AdminPath {
     path: "",
     alias: None,
     read_roles: &[AdminRole::Viewer],
     write_roles: &[AdminRole::Operator],
-    scope: PageScope::Node,
-    changes: PageChanges::Node,
+    scope: PathScope::Node,
+    changes: PathChanges::Node,
     operations: &[],
 };
-const HEALTH: AdminPage = AdminPage { scope: PageScope::Health, ..NODE };
-const CLUSTER: AdminPage = AdminPage { scope: PageScope::Cluster, ..NODE };
+const HEALTH: AdminPath = AdminPath { scope: PathScope::Health, ..NODE };
+const CLUSTER: AdminPath = AdminPath { scope: PathScope::Cluster, ..NODE };
 /// The defaults for admin API paths that change configuration documents. Their handlers confine a `config-admin` to its own documents.
-const OF_DOCUMENTS: AdminPage = AdminPage { write_roles: &[AdminRole::Operator, AdminRole::ConfigAdmin], ..CLUSTER };
-const CLIENTS: AdminPage = AdminPage {
+const OF_DOCUMENTS: AdminPath = AdminPath { write_roles: &[AdminRole::Operator, AdminRole::ConfigAdmin], ..CLUSTER };
+const CLIENTS: AdminPath = AdminPath {
     read_roles: &[AdminRole::Viewer, AdminRole::ClientAdmin],
     write_roles: &[AdminRole::ClientAdmin],
-    changes: PageChanges::Records,
+    changes: PathChanges::Records,
     ..NODE
 };
-const ADMINS: AdminPage = AdminPage { read_roles: &[AdminRole::Admin], write_roles: &[AdminRole::Admin], ..NODE };
-const TOKENS: AdminPage = AdminPage { changes: PageChanges::Records, ..ADMINS };
+const ADMINS: AdminPath = AdminPath { read_roles: &[AdminRole::Admin], write_roles: &[AdminRole::Admin], ..NODE };
+const TOKENS: AdminPath = AdminPath { changes: PathChanges::Records, ..ADMINS };
 
 /// Leaks the operations of an admin API path to make them static. The table of paths is built once, and lasts as long as the process.
 fn operations<const COUNT: usize>(all: [AdminOperation; COUNT]) -> &'static [AdminOperation] {
     Box::leak(Box::new(all))
 }
 
-pub(super) fn pages() -> impl Iterator<Item = &'static AdminPage> {
-    static PAGES: LazyLock<Vec<Vec<AdminPage>>> = LazyLock::new(|| {
+pub(super) fn pages() -> impl Iterator<Item = &'static AdminPath> {
+    static PAGES: LazyLock<Vec<Vec<AdminPath>>> = LazyLock::new(|| {
         vec![
             actors::pages(),
             auth::pages(),

@@ -4,12 +4,12 @@
 
 use super::{
     error::AdminError,
-    page_table::{AdminPage, pages},
+    path_table::{AdminPath, pages},
 };
 use config::percent::decode_strictly;
 
 pub(super) struct AdminTarget {
-    pub(super) page: &'static AdminPage,
+    pub(super) page: &'static AdminPath,
     /// The values of the page's path parameters, in their order.
     pub(super) values: Vec<String>,
 }
@@ -20,7 +20,7 @@ impl AdminTarget {
     pub(super) fn of(path: &str) -> Result<Self, AdminError> {
         let templates = pages().flat_map(|page| [Some(page.path), page.alias].into_iter().flatten().map(move |path| (page, path)));
         let matches = templates.filter_map(|(page, template)| Some((page, match_template(template, path)?)));
-        let (page, PathMatch { segments, rest }) = matches.min_by_key(|(_, found)| found.segments.len()).ok_or(AdminError::UnknownPage)?;
+        let (page, PathMatch { segments, rest }) = matches.min_by_key(|(_, found)| found.segments.len()).ok_or(AdminError::UnknownPath)?;
         let mut values = segments.into_iter().map(decode_strictly).collect::<Option<Vec<String>>>().ok_or(AdminError::Encoding)?;
         values.extend(rest.map(String::from));
         Ok(Self { page, values })

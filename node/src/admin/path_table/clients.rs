@@ -1,6 +1,6 @@
 //! The admin API paths for clients, their API keys, and users.
 
-use super::{AdminPage, CLIENTS, GUARDED, LIST, NODE, ONCE, PageChanges, SOME, WAIT, delete, get, operations, patch, post};
+use super::{AdminPath, CLIENTS, GUARDED, LIST, NODE, ONCE, PathChanges, SOME, WAIT, delete, get, operations, patch, post};
 use api::clients::{
     ClientChange, NewClient, NewPublicKeys,
     import::KeyImport,
@@ -9,9 +9,9 @@ use api::clients::{
 };
 use config::AdminRole;
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-    AdminPage {
+    AdminPath {
         path: "/v1/clients",
         operations: operations([
             get("listClients", "All clients.", |request, _| request.clients()).parameters(&["search", "limit", "cursor"]),
@@ -19,7 +19,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
         ]),
         ..CLIENTS
     },
-    AdminPage {
+    AdminPath {
         path: "/v1/clients/{name}",
         operations: operations([
             get("showClient", "One client.", |request, path| request.client(&path[0])),
@@ -31,12 +31,12 @@ pub(super) fn pages() -> Vec<AdminPage> {
         ]),
         ..CLIENTS
     },
-    AdminPage {
+    AdminPath {
         path: "/v1/clients/{name}/limits",
         operations: operations([get("listClientLimits", "The limits that count a client or its keys.", |request, path| request.client_limits(&path[0]))]),
         ..NODE
     },
-    AdminPage {
+    AdminPath {
         path: "/v1/clients/{name}/secret",
         read_roles: &[AdminRole::ClientAdmin],
         operations: operations([post(
@@ -49,7 +49,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
         .status(201)]),
         ..CLIENTS
     },
-    AdminPage {
+    AdminPath {
         path: "/v1/clients/{name}/public_keys",
         operations: operations([
             post(
@@ -64,7 +64,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
         ]),
         ..CLIENTS
     },
-    AdminPage {
+    AdminPath {
         path: "/v1/users",
         operations: operations([
             get("listUsers", "All users.", |request, _| request.users()).parameters(LIST),
@@ -72,7 +72,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
         ]),
         ..CLIENTS
     },
-    AdminPage {
+    AdminPath {
         path: "/v1/users/{name}",
         operations: operations([
             get("showUser", "One user.", |request, path| request.user(&path[0])),
@@ -84,7 +84,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
         ]),
         ..CLIENTS
     },
-    AdminPage {
+    AdminPath {
         path: "/v1/login",
         read_roles: SOME,
         write_roles: SOME,
@@ -97,7 +97,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
         .status(201)]),
         ..CLIENTS
     },
-    AdminPage {
+    AdminPath {
         path: "/v1/apikeys",
         alias: Some("/apikeys"),
         operations: operations([
@@ -110,7 +110,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
         ]),
         ..CLIENTS
     },
-    AdminPage {
+    AdminPath {
         path: "/v1/apikeys/{id}",
         operations: operations([
             get("showApiKey", "One API key.", |request, path| request.api_key(&path[0])),
@@ -121,7 +121,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
         ]),
         ..CLIENTS
     },
-    AdminPage {
+    AdminPath {
         path: "/v1/apikeys/{id}/rotate",
         read_roles: &[AdminRole::ClientAdmin],
         operations: operations([post(
@@ -134,14 +134,14 @@ pub(super) fn pages() -> Vec<AdminPage> {
         .status(201)]),
         ..CLIENTS
     },
-    AdminPage {
+    AdminPath {
         path: "/v1/apikeys/verify",
         write_roles: &[AdminRole::Viewer, AdminRole::ClientAdmin],
-        changes: PageChanges::Nothing,
+        changes: PathChanges::Nothing,
         operations: operations([post("verifyApiKey", "Checks an API key, and returns its client.", |request, _| request.verify()).body::<ShownApiKey>()]),
         ..CLIENTS
     },
-    AdminPage {
+    AdminPath {
         path: "/v1/apikeys/import",
         operations: operations([post("importApiKeys", "Takes over keys that another gateway has made: up to 500 at once.", |request, _| {
             request.import_api_keys()
@@ -150,9 +150,9 @@ pub(super) fn pages() -> Vec<AdminPage> {
         .body::<KeyImport>()]),
         ..CLIENTS
     },
-    AdminPage {
+    AdminPath {
         path: "/v1/apikeys/import/check",
-        changes: PageChanges::Nothing,
+        changes: PathChanges::Nothing,
         operations: operations([post("checkKeyImport", "Says what an import of these keys would change, without changing it.", |request, _| {
             request.check_key_import()
         })

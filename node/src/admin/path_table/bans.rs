@@ -1,11 +1,11 @@
 //! The admin API paths for bans of addresses and clients.
 
-use super::{AdminPage, NODE, get, operations, post};
+use super::{AdminPath, NODE, get, operations, post};
 use api::bans::{BanOrder, BannedCaller};
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/v1/bans",
             operations: operations([
                 get("listBans", "The callers that are banned, as this node knows them.", |request, _| request.bans())
@@ -14,7 +14,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             ]),
             ..NODE
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/bans/lift",
             operations: operations([post(
                 "liftBan",

@@ -1,32 +1,32 @@
 //! The admin API paths for the web console: its files and its sessions.
 
-use super::{AdminPage, CLUSTER, NODE, PageChanges, PageScope, SOME, delete, get, operations, post};
+use super::{AdminPath, CLUSTER, NODE, PathChanges, PathScope, SOME, delete, get, operations, post};
 use api::console::{ConsoleCodeRequest, DemoRequest, RedeemedCode};
 
-const BROWSER: AdminPage = AdminPage { scope: PageScope::Browser, changes: PageChanges::Nothing, ..NODE };
+const BROWSER: AdminPath = AdminPath { scope: PathScope::Browser, changes: PathChanges::Nothing, ..NODE };
 /// The defaults for the web console's own admin API paths, which any operator may use.
-const SESSION: AdminPage = AdminPage { read_roles: SOME, write_roles: SOME, changes: PageChanges::Nothing, ..CLUSTER };
+const SESSION: AdminPath = AdminPath { read_roles: SOME, write_roles: SOME, changes: PathChanges::Nothing, ..CLUSTER };
 
-pub(super) fn pages() -> Vec<AdminPage> {
+pub(super) fn pages() -> Vec<AdminPath> {
     vec![
-        AdminPage {
+        AdminPath {
             path: "/",
             operations: operations(
                 [get("showConsole", "The page for browsers.", |request, _| request.console_file("console.html")).text()],
             ),
             ..BROWSER
         },
-        AdminPage {
+        AdminPath {
             path: "/console.css",
             operations: operations([get("showConsoleStyle", "Its style.", |request, _| request.console_file("console.css")).text()]),
             ..BROWSER
         },
-        AdminPage {
+        AdminPath {
             path: "/console.js",
             operations: operations([get("showConsoleScript", "Its script.", |request, _| request.console_file("console.js")).text()]),
             ..BROWSER
         },
-        AdminPage {
+        AdminPath {
             path: "/console/{*file}",
             operations: operations([get("showConsoleModule", "A module of that script.", |request, path| {
                 request.console_file(&format!("console/{}", path[0]))
@@ -34,14 +34,14 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .text()]),
             ..BROWSER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/session/redeem",
             operations: operations([
                 post("redeemCode", "Begins a session with a one-time code.", |request, _| request.redeem_code()).body::<RedeemedCode>()
             ]),
             ..BROWSER
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/session/codes",
             operations: operations([post(
                 "createCode",
@@ -52,7 +52,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             .status(201)]),
             ..SESSION
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/session",
             operations: operations([
                 get("showSession", "Who is signed in, and at which node.", |request, _| request.session()),
@@ -61,7 +61,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             ]),
             ..SESSION
         },
-        AdminPage {
+        AdminPath {
             path: "/v1/demo",
             operations: operations([post(
                 "breakDemo",
@@ -70,7 +70,7 @@ pub(super) fn pages() -> Vec<AdminPage> {
             )
             .body::<DemoRequest>()
             .status(202)]),
-            changes: PageChanges::Nothing,
+            changes: PathChanges::Nothing,
             ..CLUSTER
         },
     ]

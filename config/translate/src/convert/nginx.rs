@@ -1,7 +1,7 @@
 //! Converts an nginx configuration.
 //!
 //! `servers.rs` finds the listeners and hosts of each `server` block, and `locations.rs` orders its locations by precedence. `steps.rs`
-//! interprets `if`, `set`, `rewrite` and `return` as nginx does, but for a whole set of requests (`way.rs`). It splits the set wherever
+//! interprets `if`, `set`, `rewrite` and `return` as nginx does, but for a whole set of requests (`requests.rs`). It splits the set wherever
 //! nginx would treat the requests differently. The other modules convert the directives in effect for each subset into route keys.
 
 mod answers;
@@ -25,6 +25,7 @@ mod listeners;
 mod locations;
 mod maps;
 mod proxy;
+mod requests;
 mod rewrites;
 mod scope;
 mod servers;
@@ -32,7 +33,6 @@ mod services;
 mod steps;
 mod syntax;
 mod values;
-mod way;
 
 use super::{
     Conversion, ConvertError,

@@ -1,7 +1,9 @@
 //! Converts nginx's `auth_request`: the authentication service, which of its response headers are forwarded to endpoints, and the redirect
 //! to its login page.
 
-use super::{Converter, error_pages::page_for, forwarding::is_sent_to_auth, proxy::Destination, syntax::Directive, values, way::Way};
+use super::{
+    Converter, error_pages::page_for, forwarding::is_sent_to_auth, proxy::Destination, requests::RequestSet, syntax::Directive, values,
+};
 use crate::convert::toml_text::{Keys, text};
 use serde_json::Map;
 
@@ -15,12 +17,12 @@ pub(super) fn answer_header(resolved: &str) -> Option<String> {
 }
 
 impl<'a> Converter<'a> {
-    /// Returns a copy of `way`, a set of requests in an nginx location, with the variables of `auth_request_set`. These are empty until the
+    /// Returns a copy of `requests`, a set of requests in an nginx location, with the variables of `auth_request_set`. These are empty until the
     /// authentication service has answered.
-    pub(super) fn with_auth_variables(&mut self, way: &Way<'a>) -> Way<'a> {
-        let mut asked = way.clone();
-        if way.scope.enabled("auth_request").is_some() {
-            for set in way.scope.all(&["auth_request_set"]) {
+    pub(super) fn with_auth_variables(&mut self, requests: &RequestSet<'a>) -> RequestSet<'a> {
+        let mut asked = requests.clone();
+        if requests.scope.enabled("auth_request").is_some() {
+            for set in requests.scope.all(&["auth_request_set"]) {
                 self.ledger.converted(&set.origin);
                 asked.variables.set(set.arg(0), &asked.resolve(set.arg(1)).replace("$(upstream_", "$(auth_"));
             }
@@ -29,8 +31,8 @@ impl<'a> Converter<'a> {
     }
 
     /// Defines an external provider for an `auth_request`, and returns its name.
-    pub(super) fn external(&mut self, way: &Way<'a>, request: &Directive) -> Option<String> {
-        let Some(url) = self.auth_url(way, request.arg(0)) else {
+    pub(super) fn external(&mut self, requests: &RequestSet<'a>, request: &Directive) -> Option<String> {
+        let Some(url) = self.auth_url(requests, request.arg(0)) else {
             let why = "its location has to have `proxy_pass` to one address, and no steps, protection, or headers with other values than the request's";
             self.ledger.close(&request.origin, why);
             return None;
@@ -40,10 +42,10 @@ impl<'a> Converter<'a> {
         let mut same = Vec::new();
         let mut renamed = Map::new();
         // The named location behind `try_files` has the variables, too.
-        let behind = way.location.scope.own().one("try_files").and_then(|it| self.named.get(&**it.args.last()?));
-        for set in behind.map_or(&way.scope, |named| &named.scope).all(&["proxy_set_header"]) {
+        let behind = requests.location.scope.own().one("try_files").and_then(|it| self.named.get(&**it.args.last()?));
+        for set in behind.map_or(&requests.scope, |named| &named.scope).all(&["proxy_set_header"]) {
             let name = set.arg(0).to_ascii_lowercase();
-            match answer_header(&way.resolve(set.arg(1))) {
+            match answer_header(&requests.resolve(set.arg(1))) {
                 Some(source) if source == name => same.push(name),
                 Some(source) => _ = renamed.insert(name, source.into()),
                 None => {}
@@ -51,19 +53,19 @@ impl<'a> Converter<'a> {
         }
         keys.extend((!same.is_empty()).then(|| ("endpoint_headers", same.into())));
         keys.extend((!renamed.is_empty()).then(|| ("renamed_headers", renamed.into())));
-        keys.extend(self.login(way).into_iter().flat_map(|login| [("login", text(&login)), ("login_for", "all".into())]));
+        keys.extend(self.login(requests).into_iter().flat_map(|login| [("login", text(&login)), ("login_for", "all".into())]));
         let name = request.arg(0).split('/').find(|word| !["", "internal"].contains(word)).unwrap_or("auth");
         Some(self.output.define("auth", name, keys))
     }
 
     /// Returns the login URL to which `error_page 401` sends callers.
-    pub(super) fn login(&mut self, way: &Way<'a>) -> Option<String> {
-        let page = page_for(way, "401")?;
+    pub(super) fn login(&mut self, requests: &RequestSet<'a>) -> Option<String> {
+        let page = page_for(requests, "401")?;
         let origin = &page.directive.origin;
-        let mut target = way.resolve(page.target);
+        let mut target = requests.resolve(page.target);
         if target.starts_with(['/', '@']) {
             let location = self.location_of(page.target).filter(|it| it.closed.is_empty() && it.scope.own().one("if").is_none())?;
-            let inner = way.in_location(&location);
+            let inner = requests.in_location(&location);
             match location.scope.own().one("return").filter(|it| it.arg(0).starts_with('3')) {
                 Some(returning) => target = inner.resolve(returning.arg(1)),
                 None if inner.pass.is_some()
@@ -83,7 +85,7 @@ impl<'a> Converter<'a> {
         }
         let target =
             target.replace("$(http_host)", "$(host)").replace("$(forwarded_proto)", "$(scheme)").replace("$(escaped_url)", "{url}");
-        let own = ["$(scheme)://$(host)".to_string(), format!("{}://$(host)", way.variables.facts.get("scheme")?)];
+        let own = ["$(scheme)://$(host)".to_string(), format!("{}://$(host)", requests.variables.facts.get("scheme")?)];
         let mut login = own.iter().fold(target, |text, origin| text.replace(&format!("{origin}$(request_uri)"), "{url}"));
         login = own.iter().find_map(|origin| login.strip_prefix(origin)).unwrap_or(&login).replace("$(request_uri)", "{path}");
         login = login.replace("$(request_method)", "{method}");
@@ -97,7 +99,7 @@ impl<'a> Converter<'a> {
         Some(login)
     }
 
-    fn auth_url(&mut self, way: &Way<'a>, target: &str) -> Option<String> {
+    fn auth_url(&mut self, requests: &RequestSet<'a>, target: &str) -> Option<String> {
         if target.contains(['$', '?']) {
             return None;
         }
@@ -108,7 +110,7 @@ impl<'a> Converter<'a> {
             return None;
         }
         let pass = location.pass()?;
-        let mut inner = way.in_location(&location);
+        let mut inner = requests.in_location(&location);
         for set in own.all("set") {
             inner.variables.set(set.arg(0), &inner.resolve(set.arg(1)));
         }

@@ -3,10 +3,10 @@
 use super::{
     Converter,
     forwarding::is_forwarding_header,
+    requests::RequestSet,
     rewrites::Matched,
     syntax::Directive,
     values::{self, only_variable},
-    way::Way,
 };
 use crate::convert::{
     expression::listed_paths,
@@ -99,8 +99,8 @@ impl Comparison<'_> {
 /// A set of requests, split into those for which a comparison of an nginx variable holds and the others.
 pub(super) struct Divided<'a> {
     /// The requests for which the comparison of an nginx variable holds. Their routing rules have to come first.
-    pub(super) fitting: Vec<Way<'a>>,
-    pub(super) others: Option<Way<'a>>,
+    pub(super) fitting: Vec<RequestSet<'a>>,
+    pub(super) others: Option<RequestSet<'a>>,
 }
 
 /// Whether the block of an `if` or `limit_except` applies to requests with this HTTP method. `None` if that depends on something else.
@@ -125,13 +125,13 @@ pub(super) fn method_groups(steps: &[&Directive], methods: &[String]) -> Vec<Vec
     let is_further = |word: &&str| word.len() > 2 && !METHODS.contains(word) && !["TRACE", "CONNECT"].contains(word);
     let further: BTreeSet<&str> =
         named.filter(|word| config::pattern::is_method(word)).chain(methods.iter().map(|it| &**it)).filter(is_further).cold_collect();
-    let way = |method: &str| conditions.iter().map(|condition| holds_for(condition, method)).collect::<Vec<_>>();
+    let requests = |method: &str| conditions.iter().map(|condition| holds_for(condition, method)).collect::<Vec<_>>();
     // A route for GET also takes HEAD, unless another one names it.
-    let is_apart = |method: &&str| way(method) != way(OTHER_METHOD) || *method == "HEAD" && way("HEAD") != way("GET");
+    let is_apart = |method: &&str| requests(method) != requests(OTHER_METHOD) || *method == "HEAD" && requests("HEAD") != requests("GET");
     let is_named = |method: &&str| if methods.is_empty() { is_apart(method) } else { methods.iter().any(|own| own == method) };
     let mut groups: Vec<Vec<String>> = Vec::new();
     for method in METHODS.into_iter().chain(further).filter(is_named) {
-        match groups.iter_mut().find(|group| way(&group[0]) == way(method)) {
+        match groups.iter_mut().find(|group| requests(&group[0]) == requests(method)) {
             Some(group) => group.push(method.into()),
             None => groups.push(vec![method.into()]),
         }
@@ -149,23 +149,29 @@ pub(super) fn refuses(block: &[Directive]) -> bool {
 }
 
 impl<'a> Converter<'a> {
-    /// Evaluates a comparison of an nginx variable during conversion, if its result is the same for all requests that `way` describes. Then
-    /// also stores its regex groups in `way`.
-    pub(super) fn known_result(&mut self, way: &mut Way<'a>, step: &Directive, variable: &str, comparison: Comparison<'_>) -> Option<bool> {
-        let mut resolved = way.resolve(variable);
+    /// Evaluates a comparison of an nginx variable during conversion, if its result is the same for all requests that `requests` describes. Then
+    /// also stores its regex groups in `requests`.
+    pub(super) fn known_result(
+        &mut self,
+        requests: &mut RequestSet<'a>,
+        step: &Directive,
+        variable: &str,
+        comparison: Comparison<'_>,
+    ) -> Option<bool> {
+        let mut resolved = requests.resolve(variable);
         let value;
         let comparison = match comparison {
             Comparison::Equals(written) => {
-                value = way.variables.known(&way.resolve(written))?;
+                value = requests.variables.known(&requests.resolve(written))?;
                 Comparison::Equals(&value)
             }
             other => other,
         };
-        if resolved == "$(http_host)" && ["80", "443"].contains(&&**way.variables.facts.get("server_port")?) {
+        if resolved == "$(http_host)" && ["80", "443"].contains(&&**requests.variables.facts.get("server_port")?) {
             self.ledger.differs(&step.origin, "the host is compared without a port");
             resolved = "$(host)".into();
         }
-        let Some(text) = way.variables.known(&resolved) else {
+        let Some(text) = requests.variables.known(&resolved) else {
             // Each host that is compared with has routes of its own.
             let is_other_host = resolved == "$(host)" && matches!(comparison, Comparison::Equals(_) | Comparison::EqualsInAnyCase(_));
             let is_filled = resolved.starts_with('/') || resolved.starts_with("http");
@@ -173,22 +179,22 @@ impl<'a> Converter<'a> {
         };
         let groups = comparison.groups(&text)?;
         if let Some(groups) = groups.clone().filter(|groups| !groups.is_empty()) {
-            way.variables.set_groups(groups.into_iter().cold_collect());
+            requests.variables.set_groups(groups.into_iter().cold_collect());
         }
         Some(groups.is_some())
     }
 
-    /// Splits the requests that `way` describes by whether a comparison of an nginx variable holds. Returns `None` if no route can test it.
+    /// Splits the requests that `requests` describes by whether a comparison of an nginx variable holds. Returns `None` if no route can test it.
     /// With `guards`, the result may refuse requests, so the split has to be exact.
     pub(super) fn divide(
         &mut self,
-        way: &Way<'a>,
+        requests: &RequestSet<'a>,
         step: &Directive,
         variable: &str,
         comparison: Comparison<'_>,
         guards: bool,
     ) -> Option<Divided<'a>> {
-        let resolved = way.resolve(variable);
+        let resolved = requests.resolve(variable);
         let name = only_variable(&resolved)?;
         if let Comparison::Equals(value) | Comparison::EqualsInAnyCase(value) | Comparison::Matches(value, _) = comparison
             && (!name.ends_with("uri") && may_be_secret(name.trim_start_matches("cookie_"), value)
@@ -202,7 +208,7 @@ impl<'a> Converter<'a> {
             _ => exact.map(Value::from).or_else(|| Some(json!({ "regex": comparison.regex()? }))),
         };
         let (is_header, field) = match name.split_once('_').unwrap_or((name, "")) {
-            ("uri", "") | ("document" | "request", "uri") => return self.divide_by_path(way, step, name, comparison, guards),
+            ("uri", "") | ("document" | "request", "uri") => return self.divide_by_path(requests, step, name, comparison, guards),
             ("http", "host" | "upgrade" | "connection" | "te") => return None,
             ("http", header) => (true, header.replace('_', "-")),
             ("cookie", cookie) if !guards => {
@@ -227,26 +233,29 @@ impl<'a> Converter<'a> {
         }
         let wanted = wanted?;
         let test = format!("{name} {wanted}");
-        let mut fitting = way.clone();
+        let mut fitting = requests.clone();
         match if is_header { &mut fitting.headers } else { &mut fitting.query }.insert(field, wanted.clone()) {
-            _ if way.failed.contains(&test) => return Some(Divided { fitting: Vec::new(), others: Some(way.clone()) }),
+            _ if requests.failed.contains(&test) => return Some(Divided { fitting: Vec::new(), others: Some(requests.clone()) }),
             Some(earlier) => {
                 let fits = if earlier == wanted { true } else { comparison.groups(earlier.as_str()?)?.is_some() };
-                return Some(Divided { fitting: Vec::from_iter(fits.then(|| way.clone())), others: (!fits).then(|| way.clone()) });
+                return Some(Divided {
+                    fitting: Vec::from_iter(fits.then(|| requests.clone())),
+                    others: (!fits).then(|| requests.clone()),
+                });
             }
             None if matches!(comparison, Comparison::Matches(pattern, _) if pattern.contains('(')) => {
                 fitting.variables.set_groups([].into())
             }
             None => {}
         }
-        let mut others = way.clone();
+        let mut others = requests.clone();
         others.failed.push(test);
         Some(Divided { fitting: vec![fitting], others: Some(others) })
     }
 
     fn divide_by_path(
         &mut self,
-        way: &Way<'a>,
+        requests: &RequestSet<'a>,
         step: &Directive,
         name: &str,
         comparison: Comparison<'_>,
@@ -264,13 +273,13 @@ impl<'a> Converter<'a> {
         if name == "request_uri" {
             // It is the text that the caller has sent, with the query.
             let only_begins = listed_paths(&pattern).is_some_and(|all| all.iter().all(|paths| matches!(paths, Paths::Prefix(_))));
-            if way.target.is_some() || pattern.contains("\\?") || pattern.contains(['%', '=']) || guards && !only_begins {
+            if requests.target.is_some() || pattern.contains("\\?") || pattern.contains(['%', '=']) || guards && !only_begins {
                 return None;
             }
             self.ledger.differs(&step.origin, "the path is compared in normal form, and without the query");
         }
         let uses_groups = step.block.iter().flat_map(|inner| &inner.args).any(|arg| values::reads_group(arg, &pattern));
-        let Matched { parts, is_for_all } = self.matched(way, &pattern, ignores_case, uses_groups).ok()?;
-        Some(Divided { fitting: parts, others: (!is_for_all).then(|| way.clone()) })
+        let Matched { parts, is_for_all } = self.matched(requests, &pattern, ignores_case, uses_groups).ok()?;
+        Some(Divided { fitting: parts, others: (!is_for_all).then(|| requests.clone()) })
     }
 }

@@ -1,6 +1,6 @@
 //! Gives a service nginx's rules for retries and for taking servers out, in place of shoal's defaults.
 
-use super::{Converter, syntax::Directive, values, way::Way};
+use super::{Converter, requests::RequestSet, syntax::Directive, values};
 use crate::convert::toml_text::Keys;
 use serde_json::{Value, json};
 
@@ -21,8 +21,8 @@ pub(crate) fn retried_statuses<'t>(words: impl Iterator<Item = &'t str>) -> Vec<
 impl<'a> Converter<'a> {
     /// Returns the keys of a service that may have several endpoints. `servers` are those of its `upstream`, if it has one. If one of
     /// them is a name (`has_name`), the number of endpoints is not known.
-    pub(super) fn failover(&mut self, way: &Way<'a>, servers: &[&Directive], has_name: bool) -> Keys {
-        let [next, tries] = ["proxy_next_upstream", "proxy_next_upstream_tries"].map(|name| way.scope.one(name));
+    pub(super) fn failover(&mut self, requests: &RequestSet<'a>, servers: &[&Directive], has_name: bool) -> Keys {
+        let [next, tries] = ["proxy_next_upstream", "proxy_next_upstream_tries"].map(|name| requests.scope.one(name));
         for directive in [next, tries].into_iter().flatten() {
             self.ledger.converted(&directive.origin);
         }

@@ -1,7 +1,7 @@
 //! Determines which proxies are trusted to report a caller's address and host, from `set_real_ip_from` and from the forwarding headers that
 //! nginx sets or reads.
 
-use super::{Converter, scope::Scope, syntax::Directive, values::Variables, way::Way};
+use super::{Converter, requests::RequestSet, scope::Scope, syntax::Directive, values::Variables};
 use crate::convert::toml_text::text;
 use config::networks;
 use serde_json::{Value, json};
@@ -88,10 +88,10 @@ impl<'a> Converter<'a> {
 
     /// Closes a route (makes it answer 503) if its access checks would trust forwarding headers from other senders than nginx does.
     /// `by_address` says whether the route has network rules or limits.
-    pub(super) fn check_trust(&mut self, way: &Way<'a>, by_address: bool) {
-        let by_address = by_address || way.required.iter().any(|condition| condition.contains("client_ip"));
-        let asks_service = way.scope.enabled("auth_request").is_some();
-        let own: Vec<&Directive> = REAL_IP.iter().flat_map(|name| way.scope.all(&[name])).collect();
+    pub(super) fn check_trust(&mut self, requests: &RequestSet<'a>, by_address: bool) {
+        let by_address = by_address || requests.required.iter().any(|condition| condition.contains("client_ip"));
+        let asks_service = requests.scope.enabled("auth_request").is_some();
+        let own: Vec<&Directive> = REAL_IP.iter().flat_map(|name| requests.scope.all(&[name])).collect();
         let differ = !own.iter().map(|it| &it.args).eq(self.real_ip.iter().map(|it| &it.args));
         if let Some(first) = own.iter().chain(&self.real_ip).find(|it| differ && it.name() == TRUSTED) {
             let why = "shoal has one list of trusted proxies for all routes";

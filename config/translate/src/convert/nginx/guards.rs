@@ -1,6 +1,6 @@
 //! Converts the nginx directives that can refuse a request: `allow` and `deny`, `auth_basic`, `auth_request`, and limits.
 
-use super::{Converter, syntax::Directive, way::Way};
+use super::{Converter, requests::RequestSet, syntax::Directive};
 use crate::convert::{
     ledger::Origin,
     toml_text::{Keys, one_or_many, text},
@@ -11,15 +11,15 @@ use serde_json::{Value, json};
 
 impl<'a> Converter<'a> {
     /// Returns the route keys that restrict access to a location, or `None` if all callers are denied.
-    pub(super) fn guards(&mut self, way: &Way<'a>) -> Option<Keys> {
-        let access = way.scope.all(&["allow", "deny"]);
+    pub(super) fn guards(&mut self, requests: &RequestSet<'a>) -> Option<Keys> {
+        let access = requests.scope.all(&["allow", "deny"]);
         let mut providers: Vec<Value> = Vec::new();
-        providers.extend(way.scope.enabled("auth_basic").and_then(|basic| self.basic(way, basic)).map(Value::from));
-        providers.extend(way.scope.enabled("auth_request").and_then(|request| self.external(way, request)).map(Value::from));
+        providers.extend(requests.scope.enabled("auth_basic").and_then(|basic| self.basic(requests, basic)).map(Value::from));
+        providers.extend(requests.scope.enabled("auth_request").and_then(|request| self.external(requests, request)).map(Value::from));
         for line in &access {
             self.ledger.converted(&line.origin);
         }
-        let any = way
+        let any = requests
             .scope
             .one("satisfy")
             .inspect(|it| self.ledger.converted(&it.origin))
@@ -29,7 +29,7 @@ impl<'a> Converter<'a> {
             .map(|all| if all.len() == 1 { one_or_many(all) } else { json!({ "all": all }) });
         let mut keys = Keys::new();
         if any.is_none() {
-            keys = self.networks(way, &access)?;
+            keys = self.networks(requests, &access)?;
         } else {
             // Only a caller that an `allow` names needs no credential.
             let end = access.last().map(|last| Directive {
@@ -37,7 +37,7 @@ impl<'a> Converter<'a> {
                 args: vec!["all".into()],
                 block: Vec::new(),
             });
-            let exempt = end.as_ref().and_then(|end| self.networks(way, &[&access[..], &[end]].concat()));
+            let exempt = end.as_ref().and_then(|end| self.networks(requests, &[&access[..], &[end]].concat()));
             auth = match exempt.as_deref() {
                 None => Some(one_or_many(providers)),
                 Some([("allow", networks)]) => Some(json!({ "any": one_or_many(providers), "except": networks })),
@@ -45,18 +45,18 @@ impl<'a> Converter<'a> {
                 Some(_) => None,
             };
         }
-        let limits = self.limits(way);
+        let limits = self.limits(requests);
         keys.extend((!limits.is_empty()).then(|| ("limit", one_or_many(limits))));
-        self.check_trust(way, !keys.is_empty() || any.is_some() && !access.is_empty());
+        self.check_trust(requests, !keys.is_empty() || any.is_some() && !access.is_empty());
         keys.extend(auth.map(|auth| ("auth", auth)));
-        Some(self.with_earlier_guards(way, keys))
+        Some(self.with_earlier_guards(requests, keys))
     }
 
     /// Adds the access restrictions of the previous location to the route's `keys`: after `try_files`, callers have to pass those of both
     /// locations. Only the first location with limits counts requests.
-    fn with_earlier_guards(&mut self, way: &Way<'a>, mut keys: Keys) -> Keys {
-        for (key, earlier) in &way.earlier_guards {
-            match (keys.iter_mut().find(|(own, _)| own == key), way.location.directive) {
+    fn with_earlier_guards(&mut self, requests: &RequestSet<'a>, mut keys: Keys) -> Keys {
+        for (key, earlier) in &requests.earlier_guards {
+            match (keys.iter_mut().find(|(own, _)| own == key), requests.location.directive) {
                 (None, _) => keys.push((key, earlier.clone())),
                 (Some((_, own)), _) if *key == "limit" || own == earlier => own.clone_from(earlier),
                 (_, Some(location)) => {
@@ -69,7 +69,7 @@ impl<'a> Converter<'a> {
     }
 
     /// Converts `allow` and `deny` lines into route keys. In nginx the first matching line wins; in shoal `deny` wins.
-    fn networks(&mut self, way: &Way<'a>, access: &[&Directive]) -> Option<Keys> {
+    fn networks(&mut self, requests: &RequestSet<'a>, access: &[&Directive]) -> Option<Keys> {
         let mut allowed = Vec::<IpNet>::new();
         let mut denied = Vec::<IpNet>::new();
         let texts = |list: &[IpNet]| -> Value {
@@ -79,7 +79,7 @@ impl<'a> Converter<'a> {
         let mut variables = Vec::new();
         for line in access.iter().filter(|line| line.arg(0) != "unix:") {
             let is_allow = line.name() == "allow";
-            let written = way.resolve(line.arg(0));
+            let written = requests.resolve(line.arg(0));
             if written == "all" && is_allow {
                 break;
             }
@@ -101,9 +101,9 @@ impl<'a> Converter<'a> {
         Some(if denied.is_empty() { Keys::new() } else { vec![("deny", texts(&denied))] })
     }
 
-    fn basic(&mut self, way: &Way<'a>, basic: &Directive) -> Option<String> {
-        let file = way.scope.one("auth_basic_user_file");
-        let resolved = file.map(|file| way.resolve(file.arg(0))).filter(|file| !file.contains("$("));
+    fn basic(&mut self, requests: &RequestSet<'a>, basic: &Directive) -> Option<String> {
+        let file = requests.scope.one("auth_basic_user_file");
+        let resolved = file.map(|file| requests.resolve(file.arg(0))).filter(|file| !file.contains("$("));
         let (Some(file), Some(resolved), false) = (file, resolved, basic.arg(0).contains('$')) else {
             self.ledger.close(&basic.origin, "it needs one fixed file of users");
             return None;

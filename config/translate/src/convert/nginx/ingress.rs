@@ -3,10 +3,10 @@
 
 use super::{
     Converter,
+    requests::RequestSet,
     scope::{Block, Scope},
     syntax::{self, Directive},
     values::{self, Variables},
-    way::Way,
 };
 use crate::convert::{
     ledger::{Ledger, Origin},
@@ -272,21 +272,21 @@ fn snippet_rule(rule: Rule, comments: &[String], of_server: &Written, of_locatio
 impl<'a> Converter<'a> {
     /// Converts the `proxy_pass` of an Ingress location into route keys, as [`Self::proxy`] does for nginx files. Returns only the keys
     /// that a snippet asks for, and the location's index as `service`.
-    pub(super) fn proxy_of_ingress(&mut self, way: &Way<'a>, pass: &Directive) -> Keys {
-        let path = self.sent_path(way, pass, "", false).unwrap_or_else(|| {
+    pub(super) fn proxy_of_ingress(&mut self, requests: &RequestSet<'a>, pass: &Directive) -> Keys {
+        let path = self.sent_path(requests, pass, "", false).unwrap_or_else(|| {
             self.ledger.close_always(&pass.origin, "`request.path` cannot say which path the endpoint gets");
             Keys::new()
         });
         let mut keys = vec![("service", pass.arg(0).trim_start_matches("http://").into())];
-        keys.extend(self.rewritten_links(way, pass, false, !path.is_empty()));
+        keys.extend(self.rewritten_links(requests, pass, false, !path.is_empty()));
         keys.extend(path);
-        keys.extend(self.request_headers(way, pass).0);
-        keys.extend(self.cookie_flags(way));
-        if let Some(buffering) = way.scope.one("proxy_request_buffering").filter(|it| it.arg(0) == "off") {
+        keys.extend(self.request_headers(requests, pass).0);
+        keys.extend(self.cookie_flags(requests));
+        if let Some(buffering) = requests.scope.one("proxy_request_buffering").filter(|it| it.arg(0) == "off") {
             self.ledger.differs(&buffering.origin, "only the annotation `proxy-request-buffering` turns buffering off");
         }
-        let mut deadlines = self.deadlines(way, pass);
-        if way.scope.one(&pass.name().replace("pass", "read_timeout")).is_none()
+        let mut deadlines = self.deadlines(requests, pass);
+        if requests.scope.one(&pass.name().replace("pass", "read_timeout")).is_none()
             && let Value::Object(all) = &mut deadlines
         {
             all.retain(|name, _| name == "connect");

@@ -3,8 +3,8 @@
 use super::{
     Converter,
     locations::{Location, Modifier},
+    requests::{RequestSet, rebased},
     syntax::Directive,
-    way::{Way, rebased},
 };
 use crate::convert::{
     order::Rule,
@@ -19,16 +19,16 @@ use std::rc::Rc;
 const REDIRECTS_MAX: u8 = 4;
 
 impl<'a> Converter<'a> {
-    pub(super) fn search_location(&mut self, way: &Way<'a>, rules: &mut Vec<Rule>) {
-        let mut way = way.clone();
-        way.redirects += u8::from(way.target.is_some());
-        if way.location.modifier != Modifier::Server {
-            self.leave_location(&mut way);
+    pub(super) fn search_location(&mut self, requests: &RequestSet<'a>, rules: &mut Vec<Rule>) {
+        let mut requests = requests.clone();
+        requests.redirects += u8::from(requests.target.is_some());
+        if requests.location.modifier != Modifier::Server {
+            self.leave_location(&mut requests);
         }
-        let paths = if way.redirects <= REDIRECTS_MAX { way.current_paths() } else { None };
+        let paths = if requests.redirects <= REDIRECTS_MAX { requests.current_paths() } else { None };
         let Some(paths) = paths else {
-            return self.close_way(
-                &way,
+            return self.close_requests(
+                &requests,
                 "its `rewrite` leads in a circle, or to a path that depends on more than the caller's path",
                 rules,
             );
@@ -38,14 +38,18 @@ impl<'a> Converter<'a> {
             let is_for_all = !matches!(common, Common::None) && paths.is_within(&location.paths);
             let part = match common {
                 Common::None => continue,
-                Common::Some(common) if way.target.is_none() => Some(way.narrowed(common)),
-                _ if is_for_all => Some(way.clone()),
-                Common::Some(common) => before_rewrite(&way, &paths, &common).map(|paths| way.narrowed(paths)),
+                Common::Some(common) if requests.target.is_none() => Some(requests.narrowed(common)),
+                _ if is_for_all => Some(requests.clone()),
+                Common::Some(common) => before_rewrite(&requests, &paths, &common).map(|paths| requests.narrowed(paths)),
                 Common::Unknown => None,
             };
             let Some(part) = part else {
                 let place = location.directive.map_or("", |it| &it.origin.place);
-                return self.close_way(&way, &format!("no route can tell which of its requests go on to the location at {place}"), rules);
+                return self.close_requests(
+                    &requests,
+                    &format!("no route can tell which of its requests go on to the location at {place}"),
+                    rules,
+                );
             };
             self.enter_location(&part, &location, rules);
             if is_for_all {
@@ -54,47 +58,49 @@ impl<'a> Converter<'a> {
         }
     }
 
-    fn close_way(&mut self, way: &Way<'a>, why: &str, rules: &mut Vec<Rule>) {
-        let own = way.location.scope.own();
-        match own.one("rewrite").or(own.one("if")).or(way.location.directive) {
+    fn close_requests(&mut self, requests: &RequestSet<'a>, why: &str, rules: &mut Vec<Rule>) {
+        let own = requests.location.scope.own();
+        match own.one("rewrite").or(own.one("if")).or(requests.location.directive) {
             Some(directive) => self.ledger.close_always(&directive.origin, why),
             None => self.ledger.reasons.push(format!("closed: {why}")),
         }
-        self.add_rule(way, Keys::new(), rules);
+        self.add_rule(requests, Keys::new(), rules);
     }
 
-    /// Records in `way` what still applies after an internal redirect leaves an nginx location: the reasons why its routes must answer 503,
+    /// Records in `requests` what still applies after an internal redirect leaves an nginx location: the reasons why its routes must answer 503,
     /// its body size limit and its conversion notes.
-    fn leave_location(&mut self, way: &mut Way<'a>) {
-        way.closed.extend(way.scope.blocks().flat_map(|block| block.closed.clone()).collect::<Vec<_>>());
-        way.earlier_size = Some(self.body_size(way));
-        self.take_notes(way);
+    fn leave_location(&mut self, requests: &mut RequestSet<'a>) {
+        requests.closed.extend(requests.scope.blocks().flat_map(|block| block.closed.clone()).collect::<Vec<_>>());
+        requests.earlier_size = Some(self.body_size(requests));
+        self.take_notes(requests);
     }
 
-    pub(super) fn enter_location(&mut self, way: &Way<'a>, location: &Rc<Location<'a>>, rules: &mut Vec<Rule>) {
-        let mut deferred = way.deferred.clone();
+    pub(super) fn enter_location(&mut self, requests: &RequestSet<'a>, location: &Rc<Location<'a>>, rules: &mut Vec<Rule>) {
+        let mut deferred = requests.deferred.clone();
         let needed = if deferred.is_empty() { Vec::new() } else { self.take_needed(&mut deferred, location) };
         if !needed.is_empty() {
-            return self.follow_by_method(&Way { deferred, entering: Some(location.clone()), ..way.clone() }, &needed, rules);
+            return self.follow_by_method(&RequestSet { deferred, entering: Some(location.clone()), ..requests.clone() }, &needed, rules);
         }
-        let mut inner = way.in_location(location);
-        if way.target.is_none() {
+        let mut inner = requests.in_location(location);
+        if requests.target.is_none() {
             inner.entry = Rc::clone(location);
         }
         if !location.captures.is_empty() {
             // After a rewrite, the groups are known only for a fixed path.
-            let paths = way.current_paths().filter(|paths| way.target.is_none() || matches!(paths, Paths::Exact(_)));
+            let paths = requests.current_paths().filter(|paths| requests.target.is_none() || matches!(paths, Paths::Exact(_)));
             let group = |(name, value): (&String, &String)| Some((name.clone(), rebased(value, &location.paths, paths.as_ref()?)));
             inner.variables.set_groups(location.captures.iter().filter_map(group).collect());
         }
         let keys = match (location.modifier, location.scope.one("internal")) {
-            (_, Some(internal)) if way.redirects == 0 => {
+            (_, Some(internal)) if requests.redirects == 0 => {
                 if !leads_to(&self.http.own().in_order, &location.paths) {
                     self.ledger.lost(&internal.origin, "shoal does not follow `X-Accel-Redirect`, so nothing leads to this location");
                 }
                 self.status(&inner, 404)
             }
-            (Modifier::AddsSlash, _) if way.target.is_some() => vec![("redirect", json!({ "path": way.path() + "/", "status": 301 }))],
+            (Modifier::AddsSlash, _) if requests.target.is_some() => {
+                vec![("redirect", json!({ "path": requests.path() + "/", "status": 301 }))]
+            }
             (Modifier::AddsSlash, _) => vec![("redirect", json!({ "path": "/{rest}/", "status": 301 }))],
             _ => return self.run(&inner, rules),
         };
@@ -103,17 +109,24 @@ impl<'a> Converter<'a> {
 
     /// Continues the conversion in the named nginx location (`@name`) to which the directive `by` sends the requests. `guards` are the
     /// access restrictions of the location that they leave, which still apply.
-    pub(super) fn enter_named(&mut self, way: &Way<'a>, by: &Directive, named: &Rc<Location<'a>>, guards: Keys, rules: &mut Vec<Rule>) {
+    pub(super) fn enter_named(
+        &mut self,
+        requests: &RequestSet<'a>,
+        by: &Directive,
+        named: &Rc<Location<'a>>,
+        guards: Keys,
+        rules: &mut Vec<Rule>,
+    ) {
         self.ledger.converted(&by.origin);
-        let mut way = Way { redirects: way.redirects + 1, earlier_guards: guards, ..way.clone() };
-        if way.redirects > REDIRECTS_MAX {
-            return self.close_way(&way, "it leads in a circle", rules);
+        let mut requests = RequestSet { redirects: requests.redirects + 1, earlier_guards: guards, ..requests.clone() };
+        if requests.redirects > REDIRECTS_MAX {
+            return self.close_requests(&requests, "it leads in a circle", rules);
         }
-        if !way.earlier_guards.is_empty() {
-            self.note_headers_of_refusals(&way, &way.in_location(named));
+        if !requests.earlier_guards.is_empty() {
+            self.note_headers_of_refusals(&requests, &requests.in_location(named));
         }
-        self.leave_location(&mut way);
-        self.run(&way.in_location(named), rules);
+        self.leave_location(&mut requests);
+        self.run(&requests.in_location(named), rules);
     }
 }
 
@@ -126,10 +139,10 @@ fn leads_to(directives: &[&Directive], paths: &Paths) -> bool {
     })
 }
 
-/// Reverses an nginx `rewrite` that replaces the path prefix of `way` with that of `changed`. Returns the original request paths that it
+/// Reverses an nginx `rewrite` that replaces the path prefix of `requests` with that of `changed`. Returns the original request paths that it
 /// turns into `common`, a subset of the rewritten paths.
-fn before_rewrite(way: &Way<'_>, changed: &Paths, common: &Paths) -> Option<Paths> {
-    let (Paths::Prefix(old), Paths::Prefix(new)) = (&way.paths, changed) else { return None };
+fn before_rewrite(requests: &RequestSet<'_>, changed: &Paths, common: &Paths) -> Option<Paths> {
+    let (Paths::Prefix(old), Paths::Prefix(new)) = (&requests.paths, changed) else { return None };
     let start = format!("{old}{}", common.start().strip_prefix(new)?);
     let Paths::Regex { regex, .. } = common else {
         return Some(if matches!(common, Paths::Exact(_)) { Paths::Exact(start) } else { Paths::Prefix(start) });

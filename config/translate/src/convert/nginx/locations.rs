@@ -3,11 +3,11 @@
 
 use super::{
     Converter,
+    requests::rebased,
     rewrites::plain_paths,
     scope::{Block, Scope},
     syntax::Directive,
     values::{self, Variables},
-    way::rebased,
 };
 use crate::convert::{
     expression::of_nginx,

@@ -4,9 +4,9 @@
 use super::{
     Converter,
     conditions::Comparison,
+    requests::RequestSet,
     syntax::Directive,
     values::{self, Variables, only_variable},
-    way::Way,
 };
 use config::ColdCollect as _;
 
@@ -92,19 +92,19 @@ impl<'a> Converter<'a> {
         is_early.then_some(resolved)
     }
 
-    /// Splits the requests of `way` by the entries of the first nginx `map` whose variable occurs in the string `written`, so that the
+    /// Splits the requests of `requests` by the entries of the first nginx `map` whose variable occurs in the string `written`, so that the
     /// variable has one value in each subset. Requests that get the map's default, if any, come last. Returns `None` if there is no such
     /// map, or no route can distinguish its entries.
-    pub(super) fn divide_by_map(&mut self, way: &Way<'a>, written: &str, guards: bool) -> Option<Vec<Way<'a>>> {
-        let resolved = way.resolve(written);
-        let is_map = |name: &&str| self.maps.contains_key(*name) && !way.variables.computed.contains_key(*name);
-        if usize::from(way.forks) >= DEPTH_MAX {
+    pub(super) fn divide_by_map(&mut self, requests: &RequestSet<'a>, written: &str, guards: bool) -> Option<Vec<RequestSet<'a>>> {
+        let resolved = requests.resolve(written);
+        let is_map = |name: &&str| self.maps.contains_key(*name) && !requests.variables.computed.contains_key(*name);
+        if usize::from(requests.forks) >= DEPTH_MAX {
             return None;
         }
         let name = values::variables_in(&resolved).find(is_map)?;
         let map = self.maps[name];
         let Entries { keys, default } = entries(map)?;
-        let with_value = |mut part: Way<'a>, value: &str| {
+        let with_value = |mut part: RequestSet<'a>, value: &str| {
             let value = part.resolve(value);
             part.variables.change_values(|text| text.replace(&format!("$({name})"), &value));
             part.variables.set(name, &value);
@@ -112,7 +112,7 @@ impl<'a> Converter<'a> {
             part
         };
         let mut parts = Vec::new();
-        let mut left = way.clone();
+        let mut left = requests.clone();
         for (key, value) in keys {
             let (fitting, others) = match self.known_result(&mut left, map, map.arg(0), key) {
                 Some(true) => (vec![left], None),
@@ -127,7 +127,7 @@ impl<'a> Converter<'a> {
         Some(self.with_notes_of(map, parts))
     }
 
-    fn with_notes_of(&mut self, map: &Directive, mut parts: Vec<Way<'a>>) -> Vec<Way<'a>> {
+    fn with_notes_of(&mut self, map: &Directive, mut parts: Vec<RequestSet<'a>>) -> Vec<RequestSet<'a>> {
         self.ledger.converted(&map.origin);
         let comments = self.ledger.take_comments();
         for part in &mut parts {

@@ -3,9 +3,9 @@
 use super::{
     Converter,
     locations::Modifier,
+    requests::{Phase, RequestSet, rebased},
     syntax::Directive,
     values,
-    way::{Phase, Way, rebased},
 };
 use crate::convert::{
     expression::{PathExpression, listed_paths, of_nginx},
@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, rc::Rc, sync::LazyLock};
 
 /// The requests whose path matches a regular expression, split into subsets that each know the values of the expression's groups.
 pub(super) struct Matched<'a> {
-    pub(super) parts: Vec<Way<'a>>,
+    pub(super) parts: Vec<RequestSet<'a>>,
     pub(super) is_for_all: bool,
 }
 
@@ -38,21 +38,27 @@ impl<'a> Converter<'a> {
         Rc::clone(self.expressions.entry((pattern.into(), ignores_case)).or_insert_with(|| Rc::new(of_nginx(pattern, ignores_case))))
     }
 
-    /// Returns those requests of `way` whose path matches the regular expression `pattern`. If no shoal route can match exactly those, the
+    /// Returns those requests of `requests` whose path matches the regular expression `pattern`. If no shoal route can match exactly those, the
     /// error is a superset of their paths.
-    pub(super) fn matched(&mut self, way: &Way<'a>, pattern: &str, ignores_case: bool, uses_groups: bool) -> Result<Matched<'a>, Paths> {
+    pub(super) fn matched(
+        &mut self,
+        requests: &RequestSet<'a>,
+        pattern: &str,
+        ignores_case: bool,
+        uses_groups: bool,
+    ) -> Result<Matched<'a>, Paths> {
         let expression = self.expression(pattern, ignores_case);
-        let current = way.current_paths().ok_or_else(|| way.paths.clone())?;
+        let current = requests.current_paths().ok_or_else(|| requests.paths.clone())?;
         if current.is_apart_from(&expression.paths) {
             return Ok(Matched { parts: Vec::new(), is_for_all: false });
         }
-        let widest = || match way.paths.common(&expression.paths) {
-            Common::Some(paths) if way.target.is_none() => paths,
-            _ => way.paths.clone(),
+        let widest = || match requests.paths.common(&expression.paths) {
+            Common::Some(paths) if requests.target.is_none() => paths,
+            _ => requests.paths.clone(),
         };
         let groups: BTreeMap<String, String> =
             expression.captures.iter().map(|(name, group)| (name.clone(), format!("{{{group}}}"))).collect();
-        let with_groups = |mut part: Way<'a>, (old, groups): &(Paths, BTreeMap<String, String>), new: &Paths| {
+        let with_groups = |mut part: RequestSet<'a>, (old, groups): &(Paths, BTreeMap<String, String>), new: &Paths| {
             part.variables.set_groups(groups.iter().map(|(name, value)| (name.clone(), rebased(value, old, new))).collect());
             part
         };
@@ -60,26 +66,26 @@ impl<'a> Converter<'a> {
         if !expression.is_exact {
             return Err(widest());
         }
-        if let Some(rest) = group_after_start(pattern, &way.path())
+        if let Some(rest) = group_after_start(pattern, &requests.path())
             && !ignores_case
         {
-            return all(with_groups(way.clone(), &(current.clone(), [("1".into(), rest)].into()), &current));
+            return all(with_groups(requests.clone(), &(current.clone(), [("1".into(), rest)].into()), &current));
         }
         let is_for_all = current.is_within(&expression.paths);
         if is_for_all && !uses_groups {
-            return all(way.clone());
+            return all(requests.clone());
         }
         if matches!(current, Paths::Exact(_)) {
-            return all(with_groups(way.clone(), &(expression.paths.clone(), groups), &current));
+            return all(with_groups(requests.clone(), &(expression.paths.clone(), groups), &current));
         }
         let plain = if ignores_case { None } else { plain_paths(pattern, uses_groups) };
         let mut parts = Vec::new();
         for own in plain.unwrap_or_else(|| vec![(expression.paths.clone(), groups)]) {
-            match way.paths.common(&own.0) {
-                _ if way.target.is_some() => return Err(widest()),
+            match requests.paths.common(&own.0) {
+                _ if requests.target.is_some() => return Err(widest()),
                 Common::None => {}
                 Common::Some(paths) if !uses_groups || own.1.values().all(|value| !rebased(value, &own.0, &paths).contains('$')) => {
-                    parts.push(with_groups(way.narrowed(paths.clone()), &own, &paths));
+                    parts.push(with_groups(requests.narrowed(paths.clone()), &own, &paths));
                 }
                 _ => return Err(widest()),
             }
@@ -88,20 +94,26 @@ impl<'a> Converter<'a> {
     }
 
     /// Converts the nginx `rewrite` in `step`: adds routing rules for the requests whose path it changes, and returns the other requests.
-    pub(super) fn rewrite(&mut self, way: Way<'a>, step: &'a Directive, later: &[&'a Directive], rules: &mut Vec<Rule>) -> Option<Way<'a>> {
+    pub(super) fn rewrite(
+        &mut self,
+        requests: RequestSet<'a>,
+        step: &'a Directive,
+        later: &[&'a Directive],
+        rules: &mut Vec<Rule>,
+    ) -> Option<RequestSet<'a>> {
         let pattern = step.arg(0);
-        let readers = later.iter().copied().take_while(|it| it.name() != "rewrite").chain([step]).chain(way.pass);
+        let readers = later.iter().copied().take_while(|it| it.name() != "rewrite").chain([step]).chain(requests.pass);
         let uses_groups = readers.flat_map(|it| &it.args).any(|arg| arg != pattern && values::reads_group(arg, pattern));
-        let Matched { parts, is_for_all } = match self.matched(&way, pattern, false, uses_groups) {
+        let Matched { parts, is_for_all } = match self.matched(&requests, pattern, false, uses_groups) {
             Ok(matched) => matched,
             Err(paths) => {
                 self.ledger.close(&step.origin, "no route can tell which paths it changes; give them a route with `request.path`");
                 if self.ledger.reasons.is_empty() {
-                    return Some(way);
+                    return Some(requests);
                 }
-                let is_for_all = paths == way.paths;
-                self.add_rule(&way.narrowed(paths), Keys::new(), rules);
-                return (!is_for_all).then_some(way);
+                let is_for_all = paths == requests.paths;
+                self.add_rule(&requests.narrowed(paths), Keys::new(), rules);
+                return (!is_for_all).then_some(requests);
             }
         };
         self.ledger.converted(&step.origin);
@@ -129,12 +141,18 @@ impl<'a> Converter<'a> {
             part.phase = if stays { Phase::AfterBreak } else { Phase::Searching };
             self.follow(part, if step.args.len() == 2 { later } else { &[] }, rules);
         }
-        (!is_for_all).then_some(way)
+        (!is_for_all).then_some(requests)
     }
 
     /// Returns the route keys that replace the request's path with `target`, which has captures as placeholders and may have a query.
-    pub(super) fn target_keys(&mut self, way: &Way<'a>, directive: &Directive, target: &str, keeps_query: bool) -> Option<Keys> {
-        let paths = &way.paths;
+    pub(super) fn target_keys(
+        &mut self,
+        requests: &RequestSet<'a>,
+        directive: &Directive,
+        target: &str,
+        keeps_query: bool,
+    ) -> Option<Keys> {
+        let paths = &requests.paths;
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let mut keys = match path.strip_suffix("{rest}").filter(|new| !new.contains(['{', '$'])) {
             Some(new) => paths.replace_start(&with_slash(new).replace("//", "/")),
@@ -161,7 +179,7 @@ impl<'a> Converter<'a> {
         Some(keys)
     }
 
-    fn rewrite_as_redirect(&mut self, way: &Way<'a>, rewrite: &Directive, target: &str) -> Keys {
+    fn rewrite_as_redirect(&mut self, requests: &RequestSet<'a>, rewrite: &Directive, target: &str) -> Keys {
         // The caller's query is added, unless the replacement ends with `?`.
         let target = match target.strip_suffix('?') {
             Some(target) => target.into(),
@@ -172,7 +190,7 @@ impl<'a> Converter<'a> {
             None if target.ends_with("$(request_uri)") => target.into(),
             None => format!("{target}$(is_args)$(args)"),
         };
-        self.redirect(way, rewrite, &target, if rewrite.arg(2) == "permanent" { 301 } else { 302 })
+        self.redirect(requests, rewrite, &target, if rewrite.arg(2) == "permanent" { 301 } else { 302 })
     }
 }
 

@@ -169,12 +169,13 @@ impl<'a> Converter<'a> {
 
     /// Returns the rules for a server with `ssl_reject_handshake`. Its requests can still arrive on a connection for another name.
     fn rejecting_rules(&mut self, server: &Scope<'a>) -> Vec<Rule> {
-        let way = super::way::Way::new(&std::rc::Rc::new(super::locations::Location::of_server(server)), Variables::default());
+        let requests =
+            super::requests::RequestSet::new(&std::rc::Rc::new(super::locations::Location::of_server(server)), Variables::default());
         if let Some(reject) = server.one("ssl_reject_handshake") {
             self.ledger.differs(&reject.origin, "requests for this host get 421, where the handshake succeeds");
         }
         let mut rules = Vec::new();
-        self.add_rule(&way, vec![("respond", json!({ "status": 421 }))], &mut rules);
+        self.add_rule(&requests, vec![("respond", json!({ "status": 421 }))], &mut rules);
         rules
     }
 

@@ -1,6 +1,6 @@
 //! Converts an nginx `upstream`, or the address in `proxy_pass`, into a shoal service.
 
-use super::{Converter, proxy::Destination, scope::Block, syntax::Directive, values, way::Way};
+use super::{Converter, proxy::Destination, requests::RequestSet, scope::Block, syntax::Directive, values};
 use crate::convert::toml_text::{Keys, balance_by_hash, text};
 use serde_json::{Map, Value, json};
 use std::net::Ipv4Addr;
@@ -8,7 +8,13 @@ use std::net::Ipv4Addr;
 impl<'a> Converter<'a> {
     /// Defines the shoal service for a `proxy_pass` and returns its name. `host` is the value for the service's `host` key. With `None`,
     /// endpoints get the name in `proxy_pass` as their `Host` header.
-    pub(super) fn service(&mut self, way: &Way<'a>, pass: &Directive, destination: &Destination<'_>, host: Option<String>) -> String {
+    pub(super) fn service(
+        &mut self,
+        requests: &RequestSet<'a>,
+        pass: &Directive,
+        destination: &Destination<'_>,
+        host: Option<String>,
+    ) -> String {
         let upstream = self.upstreams.get(&destination.authority.to_ascii_lowercase()).cloned();
         let mut keys: Keys = match &upstream {
             Some((directive, block)) => {
@@ -23,19 +29,19 @@ impl<'a> Converter<'a> {
         let has_name = if upstream.is_some() { servers.iter().any(|it| is_name(it.arg(0))) } else { is_name(destination.authority) };
         if has_name || servers.len() > 1 {
             keys.extend(keys.iter().all(|(key, _)| *key != "balance").then(|| ("balance", "round_robin".into())));
-            keys.extend(self.failover(way, &servers, has_name));
+            keys.extend(self.failover(requests, &servers, has_name));
         }
         let host = host.unwrap_or_else(|| if upstream.is_some() { destination.authority.into() } else { "endpoint".into() });
         keys.extend((host != "keep").then(|| ("host", text(&host))));
         if destination.scheme == "https" {
-            if way.scope.enabled("proxy_ssl_verify").is_none() {
+            if requests.scope.enabled("proxy_ssl_verify").is_none() {
                 self.ledger.differs(&pass.origin, "shoal verifies the endpoint's certificate; see `tls.ca` and `tls.server_name`");
             }
             let mut tls = Map::new();
             for (end, key) in [("name", "server_name"), ("trusted_certificate", "ca"), ("certificate", "cert"), ("certificate_key", "key")]
             {
-                let Some(directive) = way.scope.one(&format!("proxy_ssl_{end}")) else { continue };
-                let value = way.resolve(directive.arg(0));
+                let Some(directive) = requests.scope.one(&format!("proxy_ssl_{end}")) else { continue };
+                let value = requests.resolve(directive.arg(0));
                 if value.contains("$(") {
                     self.ledger.differs(&directive.origin, "it cannot depend on the request");
                 } else {
@@ -52,8 +58,8 @@ impl<'a> Converter<'a> {
             return self.output.define("service", name.split(':').next().unwrap_or(name), keys);
         }
         // Such an address says nothing, so the service is named after its first use.
-        let segment = way.paths.start().split('/').find(|segment| segment.starts_with(char::is_alphabetic));
-        let host = way.scope.one("server_name").map(|it| it.arg(0)).filter(|host| host.starts_with(char::is_alphabetic));
+        let segment = requests.paths.start().split('/').find(|segment| segment.starts_with(char::is_alphabetic));
+        let host = requests.scope.one("server_name").map(|it| it.arg(0)).filter(|host| host.starts_with(char::is_alphabetic));
         let of_use = segment.or(host.and_then(|host| host.trim_start_matches("www.").split('.').next())).unwrap_or("app");
         let name = self.service_names.entry(name.into()).or_insert_with(|| of_use.into());
         self.output.define("service", name, keys)

@@ -4,10 +4,10 @@ use super::{
     Converter,
     conditions::{Condition, Divided, OTHER_METHOD, holds_for, method_groups, refuses},
     locations::{Location, Modifier, pass_of},
+    requests::{Phase, RequestSet},
     scope::{Block, Scope},
     syntax::Directive,
     values::Variables,
-    way::{Phase, Way},
 };
 use crate::convert::{
     order::{RULES_MAX, Rule},
@@ -59,40 +59,40 @@ impl<'a> Converter<'a> {
             variables.set(name, "");
         }
         let mut rules = Vec::new();
-        self.run(&Way::new(&Rc::new(Location::of_server(server)), variables), &mut rules);
+        self.run(&RequestSet::new(&Rc::new(Location::of_server(server)), variables), &mut rules);
         rules
     }
 
     /// Interprets the `if`, `set`, `rewrite`, `return` and `limit_except` directives of the current nginx block, once for each group of
     /// methods, and adds the resulting routing rules.
-    pub(super) fn run(&mut self, way: &Way<'a>, rules: &mut Vec<Rule>) {
-        let has_steps = way.phase == Phase::Searching || way.location.modifier != Modifier::Server;
-        let mut steps = if has_steps { steps_of(way.location.scope.own()) } else { Vec::new() };
-        let mut way = way.clone();
-        if has_steps && way.location.modifier == Modifier::Server {
-            way.deferred = self.defer(&mut steps, &way.location.scope);
+    pub(super) fn run(&mut self, requests: &RequestSet<'a>, rules: &mut Vec<Rule>) {
+        let has_steps = requests.phase == Phase::Searching || requests.location.modifier != Modifier::Server;
+        let mut steps = if has_steps { steps_of(requests.location.scope.own()) } else { Vec::new() };
+        let mut requests = requests.clone();
+        if has_steps && requests.location.modifier == Modifier::Server {
+            requests.deferred = self.defer(&mut steps, &requests.location.scope);
         }
-        self.follow_by_method(&way, &steps, rules);
+        self.follow_by_method(&requests, &steps, rules);
     }
 
-    pub(super) fn follow_by_method(&mut self, way: &Way<'a>, steps: &[&'a Directive], rules: &mut Vec<Rule>) {
-        for methods in method_groups(steps, &way.methods) {
-            self.follow(Way { methods, ..way.clone() }, steps, rules);
+    pub(super) fn follow_by_method(&mut self, requests: &RequestSet<'a>, steps: &[&'a Directive], rules: &mut Vec<Rule>) {
+        for methods in method_groups(steps, &requests.methods) {
+            self.follow(RequestSet { methods, ..requests.clone() }, steps, rules);
         }
     }
 
     /// Interprets the nginx directives in `steps` (`if`, `set`, `rewrite`, `return` and the like) in order, and adds routing rules for all
-    /// requests of `way`.
-    pub(super) fn follow(&mut self, mut way: Way<'a>, steps: &[&'a Directive], rules: &mut Vec<Rule>) {
+    /// requests of `requests`.
+    pub(super) fn follow(&mut self, mut requests: RequestSet<'a>, steps: &[&'a Directive], rules: &mut Vec<Rule>) {
         for (index, step) in steps.iter().enumerate() {
             if rules.len() > RULES_MAX {
                 return;
             }
             match step.name() {
-                "return" => return self.returned(&way, step, rules),
+                "return" => return self.returned(&requests, step, rules),
                 "break" => {
-                    if way.phase == Phase::Searching && way.location.modifier != Modifier::Server {
-                        way.phase = Phase::AfterBreak;
+                    if requests.phase == Phase::Searching && requests.location.modifier != Modifier::Server {
+                        requests.phase = Phase::AfterBreak;
                     }
                     break;
                 }
@@ -100,59 +100,69 @@ impl<'a> Converter<'a> {
                 "set" if changes_query(step) => self.ledger.close(&step.origin, "write the change of the query as `request.query`"),
                 "set" => {
                     self.ledger.converted(&step.origin);
-                    way.variables.set(step.arg(0), &way.resolve(step.arg(1)));
+                    requests.variables.set(step.arg(0), &requests.resolve(step.arg(1)));
                 }
-                "set_escape_uri" => match &*way.resolve(step.arg(1)).replace("http_host", "host") {
-                    "$(scheme)://$(host)$(request_uri)" => way.variables.set(step.arg(0), "$(escaped_url)"),
-                    _ => way.variables.compute(step.arg(0), None),
+                "set_escape_uri" => match &*requests.resolve(step.arg(1)).replace("http_host", "host") {
+                    "$(scheme)://$(host)$(request_uri)" => requests.variables.set(step.arg(0), "$(escaped_url)"),
+                    _ => requests.variables.compute(step.arg(0), None),
                 },
                 name => {
                     let later = &steps[index + 1..];
-                    let left =
-                        if name == "rewrite" { self.rewrite(way, step, later, rules) } else { self.condition(way, step, later, rules) };
+                    let left = if name == "rewrite" {
+                        self.rewrite(requests, step, later, rules)
+                    } else {
+                        self.condition(requests, step, later, rules)
+                    };
                     let Some(left) = left else { return };
-                    way = left;
+                    requests = left;
                 }
             }
-            self.take_notes(&mut way);
+            self.take_notes(&mut requests);
         }
-        if let Some(location) = way.entering.take() {
-            return self.enter_location(&way, &location, rules);
+        if let Some(location) = requests.entering.take() {
+            return self.enter_location(&requests, &location, rules);
         }
-        if way.phase == Phase::Searching { self.search_location(&way, rules) } else { self.content(&way, rules) }
+        if requests.phase == Phase::Searching { self.search_location(&requests, rules) } else { self.content(&requests, rules) }
     }
 
-    pub(super) fn take_notes(&mut self, way: &mut Way<'a>) {
-        way.closed.extend(self.ledger.take_reasons());
-        way.comments.extend(self.ledger.take_comments());
+    pub(super) fn take_notes(&mut self, requests: &mut RequestSet<'a>) {
+        requests.closed.extend(self.ledger.take_reasons());
+        requests.comments.extend(self.ledger.take_comments());
     }
 
     /// Converts the nginx `if` or `limit_except` in `step`. Adds routing rules for the requests that it fully converts, and returns the
     /// requests that still have to go through the `later` directives.
-    fn condition(&mut self, mut way: Way<'a>, step: &'a Directive, later: &[&'a Directive], rules: &mut Vec<Rule>) -> Option<Way<'a>> {
+    fn condition(
+        &mut self,
+        mut requests: RequestSet<'a>,
+        step: &'a Directive,
+        later: &[&'a Directive],
+        rules: &mut Vec<Rule>,
+    ) -> Option<RequestSet<'a>> {
         let condition = Condition::of(step);
-        let known = holds_for(step, way.methods.first().map_or(OTHER_METHOD, String::as_str))
-            .or_else(|| condition.and_then(|it| Some(self.known_result(&mut way, step, it.variable, it.comparison)? != it.is_negated)));
+        let known = holds_for(step, requests.methods.first().map_or(OTHER_METHOD, String::as_str)).or_else(|| {
+            condition.and_then(|it| Some(self.known_result(&mut requests, step, it.variable, it.comparison)? != it.is_negated))
+        });
         if let Some(holds) = known {
             self.ledger.converted(&step.origin);
-            return if holds { self.branch(way, step, true, later, rules) } else { Some(way) };
+            return if holds { self.branch(requests, step, true, later, rules) } else { Some(requests) };
         }
         let answers_403 = refusal(step).is_some_and(|it| ["403", "444"].contains(&it.arg(0)));
-        if answers_403 && self.require(&mut way, step) {
-            return Some(way);
+        if answers_403 && self.require(&mut requests, step) {
+            return Some(requests);
         }
         let ends = step.block.iter().any(|inner| inner.name() == "return");
         if let Some(Condition { variable, comparison, is_negated }) = condition
-            && (ends || way.forks < FORKS_MAX)
+            && (ends || requests.forks < FORKS_MAX)
         {
             // What it sets may refuse requests later.
             let sets = step.block.iter().any(|inner| inner.name() == "set");
             let guards = refuses(&step.block) || sets && later.iter().any(|it| refuses(&it.block));
-            if let Some(divided) = self.divide(&way, step, variable, comparison, guards) {
+            if let Some(divided) = self.divide(&requests, step, variable, comparison, guards) {
                 self.ledger.converted(&step.origin);
                 return self.fork(divided, step, is_negated, later, rules);
             }
-            if let Some(parts) = self.divide_by_map(&way, variable, guards) {
+            if let Some(parts) = self.divide_by_map(&requests, variable, guards) {
                 for part in parts {
                     if let Some(left) = self.condition(part, step, later, rules) {
                         self.follow(left, later, rules);
@@ -161,24 +171,24 @@ impl<'a> Converter<'a> {
                 return None;
             }
         }
-        if refusal(step).is_some() && !answers_403 && self.require(&mut way, step) {
-            return Some(way);
+        if refusal(step).is_some() && !answers_403 && self.require(&mut requests, step) {
+            return Some(requests);
         }
         if !step.block.iter().all(|inner| HARMLESS.contains(&inner.name()) && !changes_query(inner)) {
             self.ledger.close(&step.origin, "no route can tell which requests it is about; write it as `require`, `headers` or `query`");
-            return Some(way);
+            return Some(requests);
         }
         self.ledger.converted(&step.origin);
-        let unless = condition.and_then(|condition| self.unless(&way.variables, condition));
+        let unless = condition.and_then(|condition| self.unless(&requests.variables, condition));
         for inner in &step.block {
             if inner.name() == "set" {
-                let value = unless.as_ref().and_then(|unless| self.set_unless(&way.variables, unless, inner));
-                way.variables.compute(inner.arg(0), value);
+                let value = unless.as_ref().and_then(|unless| self.set_unless(&requests.variables, unless, inner));
+                requests.variables.compute(inner.arg(0), value);
             } else {
                 self.ledger.lost(&step.origin, "what it sets is left out; `{ expr = … }` computes a header");
             }
         }
-        Some(way)
+        Some(requests)
     }
 
     /// Adds routing rules for both the requests that meet an nginx condition and those that do not. If the first kind ends at a `return` in
@@ -190,7 +200,7 @@ impl<'a> Converter<'a> {
         is_negated: bool,
         later: &[&'a Directive],
         rules: &mut Vec<Rule>,
-    ) -> Option<Way<'a>> {
+    ) -> Option<RequestSet<'a>> {
         let Divided { mut fitting, mut others } = divided;
         let comments = self.ledger.take_comments();
         let goes_on = is_negated || !step.block.iter().any(|inner| inner.name() == "return");
@@ -217,45 +227,45 @@ impl<'a> Converter<'a> {
     }
 
     /// Adds routing rules for one branch of the `if` or `limit_except` in `step`. `holds` says whether its condition is true for the
-    /// requests of `way`.
+    /// requests of `requests`.
     fn branch(
         &mut self,
-        mut way: Way<'a>,
+        mut requests: RequestSet<'a>,
         step: &'a Directive,
         holds: bool,
         later: &[&'a Directive],
         rules: &mut Vec<Rule>,
-    ) -> Option<Way<'a>> {
+    ) -> Option<RequestSet<'a>> {
         let mut steps = Vec::new();
         if holds {
             let block = Block::read(&step.block, if step.name() == "if" { 'i' } else { 'x' }, &mut self.ledger);
             steps = steps_of(&block);
-            way.closed.extend(block.closed.iter().cloned());
-            way.pass = pass_of(&block).or(way.location.pass());
-            way.is_within_condition = true;
-            way.scope = way.location.scope.enter(block);
-            self.take_notes(&mut way);
+            requests.closed.extend(block.closed.iter().cloned());
+            requests.pass = pass_of(&block).or(requests.location.pass());
+            requests.is_within_condition = true;
+            requests.scope = requests.location.scope.enter(block);
+            self.take_notes(&mut requests);
         }
         if !holds || step.name() == "if" {
             steps.extend(later.iter());
         }
-        self.follow(way, &steps, rules);
+        self.follow(requests, &steps, rules);
         None
     }
 
     /// Tries to turn an `if` that refuses requests into a `require` condition of the route. Returns whether that succeeded.
-    fn require(&mut self, way: &mut Way<'a>, step: &Directive) -> bool {
-        let Some(condition) = Condition::of(step).and_then(|condition| self.unless(&way.variables, condition)) else { return false };
+    fn require(&mut self, requests: &mut RequestSet<'a>, step: &Directive) -> bool {
+        let Some(condition) = Condition::of(step).and_then(|condition| self.unless(&requests.variables, condition)) else { return false };
         for inner in &step.block {
             self.ledger.converted(&inner.origin);
         }
         self.ledger.differs(&step.origin, "`require` answers 403 with the route's headers, after the route has asked for credentials");
-        way.required.push(condition);
+        requests.required.push(condition);
         true
     }
 
-    pub(super) fn add_rule(&mut self, way: &Way<'a>, keys: Keys, rules: &mut Vec<Rule>) {
-        let rule = self.rule(way, keys);
+    pub(super) fn add_rule(&mut self, requests: &RequestSet<'a>, keys: Keys, rules: &mut Vec<Rule>) {
+        let rule = self.rule(requests, keys);
         // If nothing follows the start, `request.path` leaves out the slash before the rest, and nginx does not.
         let path = rule.table.get("request.path").and_then(|path| path.as_str()?.strip_suffix("{rest}"));
         let start = rule.paths.start();
@@ -270,24 +280,26 @@ impl<'a> Converter<'a> {
         rules.push(rule);
     }
 
-    fn rule(&mut self, way: &Way<'a>, mut keys: Keys) -> Rule {
-        keys.extend(self.response_keys(way, &keys));
+    fn rule(&mut self, requests: &RequestSet<'a>, mut keys: Keys) -> Rule {
+        keys.extend(self.response_keys(requests, &keys));
         let keys = super::headers::joined(keys);
-        let required = (!way.required.is_empty()).then(|| ("require", one_or_many(way.required.iter().map(|it| json!(it)).collect())));
+        let required =
+            (!requests.required.is_empty()).then(|| ("require", one_or_many(requests.required.iter().map(|it| json!(it)).collect())));
         let mut closed = Vec::new();
-        let blocks = way.entry.scope.blocks().chain(way.scope.blocks());
-        for reason in blocks.flat_map(|block| &block.closed).chain(&way.closed).cloned().chain(self.ledger.take_reasons()) {
+        let blocks = requests.entry.scope.blocks().chain(requests.scope.blocks());
+        for reason in blocks.flat_map(|block| &block.closed).chain(&requests.closed).cloned().chain(self.ledger.take_reasons()) {
             closed.extend((!closed.contains(&reason)).then_some(reason));
         }
-        let conditions = [("headers", &way.headers), ("query", &way.query)].into_iter().filter(|(_, values)| !values.is_empty());
+        let conditions = [("headers", &requests.headers), ("query", &requests.query)].into_iter().filter(|(_, values)| !values.is_empty());
         let mut all: Keys = conditions.map(|(key, values)| (key, values.clone().into())).collect();
-        if way.location.is_too_wide {
+        if requests.location.is_too_wide {
             closed.push("this route has more paths than the location's own directives are for; write routes for each of them".into());
         } else {
             all.extend(keys.into_iter().chain(required));
         }
-        let entry = &way.entry;
-        let is_whole = way.paths == entry.paths && way.methods.is_empty() && way.headers.is_empty() && way.query.is_empty();
+        let entry = &requests.entry;
+        let is_whole =
+            requests.paths == entry.paths && requests.methods.is_empty() && requests.headers.is_empty() && requests.query.is_empty();
         let (name, origin, position) = match (entry.directive, entry.modifier) {
             (_, Modifier::AddsSlash) => ("add slash", "nginx adds the slash of a location that has `proxy_pass`".into(), usize::MAX - 1),
             (Some(it), _) => (it.arg(it.args.len() - 1), format!("{}: location {}", it.origin.place, it.args.join(" ")), it.origin.serial),
@@ -295,10 +307,10 @@ impl<'a> Converter<'a> {
             (None, _) => ("server", "of the server itself".into(), 0),
         };
         let name = if name.contains(char::is_alphanumeric) { name } else { "root" };
-        let comments = [origin].into_iter().chain(way.comments.iter().cloned()).chain(self.ledger.take_comments()).collect();
+        let comments = [origin].into_iter().chain(requests.comments.iter().cloned()).chain(self.ledger.take_comments()).collect();
         let table = Table { comments, keys: all, closed, ..Table::default() };
-        let id = format!("{name} {}", way.methods.join(" "));
-        Rule { id, hosts: Vec::new(), methods: way.methods.clone(), paths: way.paths.clone(), position, table }
+        let id = format!("{name} {}", requests.methods.join(" "));
+        Rule { id, hosts: Vec::new(), methods: requests.methods.clone(), paths: requests.paths.clone(), position, table }
     }
 }
 

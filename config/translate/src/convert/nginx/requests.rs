@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use std::rc::Rc;
 
 #[derive(Clone)]
-pub(super) struct Way<'a> {
+pub(super) struct RequestSet<'a> {
     /// The nginx location that the request's original path selects. The generated route is named after it.
     pub(super) entry: Rc<Location<'a>>,
     /// The nginx location that the requests are in. It differs from `entry`, the first one, after an internal redirect.
@@ -60,7 +60,7 @@ pub(super) enum Phase {
     AfterBreak,
 }
 
-impl<'a> Way<'a> {
+impl<'a> RequestSet<'a> {
     pub(super) fn new(location: &Rc<Location<'a>>, variables: Variables) -> Self {
         Self {
             entry: Rc::clone(location),

@@ -138,15 +138,15 @@ const RUN: &str = "run";
 
 impl NodeStore {
     /// Opens the store of a node that is about to run. Fails only if another node uses the same directory.
-    pub fn open(disk: Arc<dyn Disk>, folder: Option<&Path>) -> Result<Self, StoreError> {
-        let Some(folder) = folder else { return Ok(Self::without(None, StoreError::NoStateDir)) };
-        let lock = match disk.open(&folder.join(LOCK)) {
+    pub fn open(disk: Arc<dyn Disk>, directory: Option<&Path>) -> Result<Self, StoreError> {
+        let Some(directory) = directory else { return Ok(Self::without(None, StoreError::NoStateDir)) };
+        let lock = match disk.open(&directory.join(LOCK)) {
             Ok(lock) => Some(lock),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(StoreError::InUse { file: folder.join(LOCK) }),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(StoreError::InUse { file: directory.join(LOCK) }),
             // If the lock file cannot be created, the store cannot be written either, and `trouble` reports that.
             Err(_) => None,
         };
-        let read = || Self::from_store(Box::new(redb::RedbFile::new(disk.clone(), folder.join(NODE_FILE))));
+        let read = || Self::from_store(Box::new(redb::RedbFile::new(disk.clone(), directory.join(NODE_FILE))));
         let is_free = |store: &Self| !matches!(store.trouble(), Some(StoreError::InUse { .. }));
         let mut node_store = (0..TRIES).map(|_| read()).find(is_free).unwrap_or_else(read);
         node_store._lock = lock;
@@ -154,9 +154,9 @@ impl NodeStore {
     }
 
     /// Opens the store of a node that may be running, to read or change it. Any problem is an error here.
-    pub fn open_shared(disk: Arc<dyn Disk>, folder: Option<&Path>) -> Result<Self, StoreError> {
-        let folder = folder.ok_or(StoreError::NoStateDir)?;
-        let node_store = Self::from_store(Box::new(redb::RedbFile::new(disk, folder.join(NODE_FILE))));
+    pub fn open_shared(disk: Arc<dyn Disk>, directory: Option<&Path>) -> Result<Self, StoreError> {
+        let directory = directory.ok_or(StoreError::NoStateDir)?;
+        let node_store = Self::from_store(Box::new(redb::RedbFile::new(disk, directory.join(NODE_FILE))));
         match node_store.trouble() {
             Some(trouble) => Err(trouble),
             None => Ok(node_store),

@@ -140,12 +140,12 @@ pub trait Disk: Send + Sync + 'static {
     }
 
     /// Creates a file without a name, for reading and writing. Its space is freed when it is dropped or the process ends.
-    fn create_unnamed(&self, _folder: &Path) -> io::Result<Box<dyn DiskFile>> {
+    fn create_unnamed(&self, _directory: &Path) -> io::Result<Box<dyn DiskFile>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Returns the entries of a directory, sorted by name.
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
 
     /// Deletes a file. Only queues and commands for operators need it.
     fn remove(&self, _path: &Path) -> io::Result<()> {
@@ -168,7 +168,7 @@ pub trait Disk: Send + Sync + 'static {
 
     /// From now on, what root creates below this directory belongs to the directory's owner, so that a node can read what was written
     /// under `sudo`.
-    fn keep_owner_of(&self, _folder: &Path) {}
+    fn keep_owner_of(&self, _directory: &Path) {}
 }
 
 /// An open file. Every call may block.
@@ -210,7 +210,7 @@ pub struct FileStamp {
 }
 
 /// Replaces a file as [`Disk::replace_secret`] does, and creates its directory if that is missing.
-pub fn replace_in_folder(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
+pub fn replace_in_directory(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
     match disk.replace_secret(path, content) {
         // Opening a file creates its folder.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -22,7 +22,7 @@ use std::{
 };
 
 /// Where a node keeps the admin token that it has generated: an environment variable that names a directory, and the path below that.
-pub const TOKEN_FOLDERS: [(&str, &str); 3] = [("XDG_RUNTIME_DIR", "shoal"), ("HOME", ".local/state/shoal"), (STATE_DIR_VARIABLE, "")];
+pub const TOKEN_DIRECTORIES: [(&str, &str); 3] = [("XDG_RUNTIME_DIR", "shoal"), ("HOME", ".local/state/shoal"), (STATE_DIR_VARIABLE, "")];
 
 /// The environment variable that has the default of `[node] state_dir`.
 pub const STATE_DIR_VARIABLE: &str = "SHOAL_STATE_DIR";
@@ -31,7 +31,7 @@ pub const STATE_DIR_VARIABLE: &str = "SHOAL_STATE_DIR";
 const SECRET_VARIABLES: [&str; 3] = ["SHOAL_TOKEN", "SHOAL_JOIN_TOKEN", "SHOAL_BACKUP_PASSPHRASE"];
 
 /// The directory that exposes the environment and the memory of the node's process. No document may name it.
-const PROCESS_FOLDER: &str = "/proc";
+const PROCESS_DIRECTORY: &str = "/proc";
 
 /// Resolves the symbolic links of a path, as [`ConfigSource::real_path`](crate::ConfigSource::real_path) does.
 pub type RealPath<'a> = &'a dyn Fn(&Path) -> io::Result<PathBuf>;
@@ -116,7 +116,7 @@ impl fmt::Display for NotAllowed {
 impl Allowances {
     /// Returns the files and directories with the node's own state, configuration and secrets.
     pub fn private_paths(&self) -> impl Iterator<Item = &Path> {
-        self.private_paths.iter().map(PathBuf::as_path).chain([Path::new(PROCESS_FOLDER)])
+        self.private_paths.iter().map(PathBuf::as_path).chain([Path::new(PROCESS_DIRECTORY)])
     }
 
     pub(crate) fn check(&self, document: &str, resource: &NodeResource, real_path: RealPath<'_>) -> Result<(), NotAllowed> {

@@ -265,7 +265,7 @@ fn read_and_check(sources: Sources<'_>, source: &dyn ConfigSource, cache: &mut D
     files.cold_sort();
     files.dedup();
     let gateway = gateway.map(|gateway| GatewayConfig { files: files.clone(), ..gateway });
-    let loaded = LoadResult { gateway, problems, files, folders: r.searched_folders.into_iter().collect() };
+    let loaded = LoadResult { gateway, problems, files, directories: r.searched_directories.into_iter().collect() };
     Outcome { loaded, with_node_values, unresolved: r.unresolved, has_moved_problems }
 }
 
@@ -416,5 +416,5 @@ pub struct LoadResult {
     /// Every file that was read or named, even if it could not be read. Changes to them can change the result.
     pub files: Vec<PathBuf>,
     /// The directories that were searched for configuration files because an include has a `*`.
-    pub folders: Vec<PathBuf>,
+    pub directories: Vec<PathBuf>,
 }

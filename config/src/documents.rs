@@ -205,9 +205,10 @@ impl CarriedFiles {
     }
 
     /// Lists the files in a folder of a document.
-    pub(crate) fn list(&self, folder: &Path) -> Option<Vec<PathBuf>> {
-        let (document, folder) = split_document_path(folder)?;
-        let files = self.content(document)?.files.keys().filter(|file| file.rsplit_once('/').map_or("", |(folder, _)| folder) == folder);
+    pub(crate) fn list(&self, directory: &Path) -> Option<Vec<PathBuf>> {
+        let (document, directory) = split_document_path(directory)?;
+        let files =
+            self.content(document)?.files.keys().filter(|file| file.rsplit_once('/').map_or("", |(directory, _)| directory) == directory);
         Some(files.map(|file| document_path(document, file)).collect())
     }
 

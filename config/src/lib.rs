@@ -50,7 +50,7 @@ mod units;
 mod value_template;
 mod vault_secret;
 
-pub use allowances::{Allowances, NotAllowed, RealPath, STATE_DIR_VARIABLE, TOKEN_FOLDERS, without_dots};
+pub use allowances::{Allowances, NotAllowed, RealPath, STATE_DIR_VARIABLE, TOKEN_DIRECTORIES, without_dots};
 pub use assembly::{Assembler, Fallbacks, LoadResult, NewerProtection, load, load_text};
 pub use bodies::{
     ApiBody, ApiDocument, ApiForm, ApiOperation, ApiParameter, ApiPath, ApiSegment, BodyFormat, BodySchema, BodyTemplate, DocumentRules,

@@ -87,8 +87,8 @@ impl<'r, 's> FileLoader<'r, 's> {
 
     /// Returns the files that match the pattern of an include, sorted by name.
     fn included_files(&mut self, pattern: &Spanned<Arc<str>>) -> Vec<PathBuf> {
-        let (folder, name) = pattern.rsplit_once('/').unwrap_or(("", pattern));
-        if folder.contains('*') || name.is_empty() || pattern.contains("**") {
+        let (directory, name) = pattern.rsplit_once('/').unwrap_or(("", pattern));
+        if directory.contains('*') || name.is_empty() || pattern.contains("**") {
             let problem = self.reader.problems.error(codes::BAD_INCLUDE, pattern.at, format!("`{}` names no files", pattern.value));
             problem.help("`*` is allowed only in the file name, as in \"routes.d/*.toml\"");
             return Vec::new();
@@ -101,12 +101,12 @@ impl<'r, 's> FileLoader<'r, 's> {
         if !name.contains('*') {
             return vec![path];
         }
-        let folder = path.parent().unwrap_or(Path::new("")).to_path_buf();
-        let mut found = match self.reader.list(&folder) {
+        let directory = path.parent().unwrap_or(Path::new("")).to_path_buf();
+        let mut found = match self.reader.list(&directory) {
             Ok(listed) => listed,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => {
-                let message = format!("`{}` cannot be read: {}", folder.display(), io_error_text(&error));
+                let message = format!("`{}` cannot be read: {}", directory.display(), io_error_text(&error));
                 self.reader.problems.error(codes::UNREADABLE_FILE, pattern.at, message);
                 return Vec::new();
             }

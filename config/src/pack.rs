@@ -47,7 +47,7 @@ fn pack(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<Co
     let main = source.read(path);
     let mut main_content = main.as_ref().ok().cloned();
     let roots = FileLoader::new(&mut reader, FileRole::Draft).load(path, main).roots;
-    let mut packer = Packer { source, folder: path.parent().unwrap_or(Path::new("")), files: BTreeMap::new(), r: reader };
+    let mut packer = Packer { source, directory: path.parent().unwrap_or(Path::new("")), files: BTreeMap::new(), r: reader };
     let mut skipped = BTreeSet::new();
     for (file, (path, text)) in (0..).zip(packer.r.texts.sources()) {
         // The text of a file that is not UTF-8 has replacement characters, which would hide the mistake from the node.
@@ -74,7 +74,7 @@ fn pack(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<Co
 struct Packer<'s> {
     source: &'s dyn ConfigSource,
     /// The directory of the main file.
-    folder: &'s Path,
+    directory: &'s Path,
     files: BTreeMap<Arc<str>, Arc<[u8]>>,
     r: ConfigReader<'s>,
 }
@@ -87,10 +87,11 @@ impl Packer<'_> {
         let mut named: Vec<_> = key_sets.map(|jwks| Spanned { value: self.r.resolve_from(jwks.at.file, jwks), at: jwks.at }).collect();
         let relative = std::mem::take(&mut self.r.relative_public_paths);
         let grpc = || roots.iter().flat_map(|root| &root.service.0).filter_map(|(_, service)| service.grpc.as_ref());
-        let folders: Vec<Span> = grpc().flat_map(|grpc| &grpc.include).flat_map(|folders| &folders.0).map(|folder| folder.at).collect();
+        let directories: Vec<Span> =
+            grpc().flat_map(|grpc| &grpc.include).flat_map(|directories| &directories.0).map(|directory| directory.at).collect();
         named.extend(relative.iter().cloned());
         for path in named {
-            if self.name(&path, path.at).is_none() || folders.contains(&path.at) {
+            if self.name(&path, path.at).is_none() || directories.contains(&path.at) {
                 continue;
             }
             match self.source.read(&path) {
@@ -108,23 +109,23 @@ impl Packer<'_> {
     /// found may be built in, or on the node.
     fn add_imports(&mut self, grpc: &Spanned<GrpcTable>, relative: &BTreeSet<&Path>) {
         let listed = grpc.proto.iter().flat_map(|files| &files.0).map(|file| &*file.value.0).filter(|file| relative.contains(file));
-        let include = grpc.include.iter().flat_map(|folders| &folders.0).map(|folder| &*folder.value.0);
-        let folders: Vec<&Path> = include.filter(|it| relative.contains(it)).chain(listed.clone().filter_map(Path::parent)).collect();
+        let include = grpc.include.iter().flat_map(|directories| &directories.0).map(|directory| &*directory.value.0);
+        let directories: Vec<&Path> = include.filter(|it| relative.contains(it)).chain(listed.clone().filter_map(Path::parent)).collect();
         let mut waiting: Vec<Vec<u8>> = listed.filter_map(|file| self.source.read(file).ok()).collect();
         let mut seen = BTreeSet::new();
         while let Some(content) = waiting.pop() {
             let names = imports(&String::from_utf8_lossy(&content));
             // The compiler refuses other names.
             for name in names.into_iter().filter(|name| is_plain_path(name) && seen.insert(name.clone())) {
-                let Some((path, content)) = self.find_import(&folders, &name, grpc.at) else { continue };
+                let Some((path, content)) = self.find_import(&directories, &name, grpc.at) else { continue };
                 self.add(&path, content.clone(), grpc.at);
                 waiting.push(content);
             }
         }
     }
 
-    fn find_import(&mut self, folders: &[&Path], name: &str, at: Span) -> Option<(PathBuf, Vec<u8>)> {
-        for path in folders.iter().map(|folder| folder.join(name)) {
+    fn find_import(&mut self, directories: &[&Path], name: &str, at: Span) -> Option<(PathBuf, Vec<u8>)> {
+        for path in directories.iter().map(|directory| directory.join(name)) {
             match self.source.read(&path) {
                 Ok(content) => return Some((path, content)),
                 Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
@@ -147,7 +148,7 @@ impl Packer<'_> {
 
     /// Returns the path of a file within the configuration document being packed, or reports that the file is outside it.
     fn name(&mut self, path: &Path, at: Span) -> Option<String> {
-        let name = path.strip_prefix(self.folder).ok().and_then(Path::to_str).and_then(normalize);
+        let name = path.strip_prefix(self.directory).ok().and_then(Path::to_str).and_then(normalize);
         if name.is_none() {
             self.r.report_outside_document(path, at);
         }

@@ -84,7 +84,7 @@ impl<'s> RecordingSource<'s> {
         let failed = |error: io::Error| Answer::Error(error.kind(), error.to_string());
         let ask = || match question {
             Question::Read(path) => self.source.read(path).map_or_else(failed, |content| Answer::Content(content.into())),
-            Question::List(folder) => self.source.list(folder).map_or_else(failed, |mut paths| {
+            Question::List(directory) => self.source.list(directory).map_or_else(failed, |mut paths| {
                 paths.cold_sort();
                 Answer::Paths(paths)
             }),
@@ -114,8 +114,8 @@ impl ConfigSource for RecordingSource<'_> {
         }
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        match self.ask(Question::List(folder.to_path_buf())) {
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        match self.ask(Question::List(directory.to_path_buf())) {
             Answer::Paths(paths) => Ok(paths),
             other => Err(other.into_error()),
         }

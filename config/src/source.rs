@@ -13,7 +13,7 @@ use std::{
 pub trait ConfigSource {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
     /// Lists the files in a folder, in any order. The paths include the folder.
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
     fn env(&self, name: &str) -> Option<String>;
     /// Returns the absolute path with symbolic links resolved, whether or not the file exists. If a source does not support this,
     /// configuration documents cannot refer to any of its files.
@@ -44,8 +44,8 @@ impl ConfigSource for OsSource {
         std::fs::read(path)
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        std::fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path())).collect()
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        std::fs::read_dir(directory)?.map(|entry| entry.map(|entry| entry.path())).collect()
     }
 
     fn env(&self, name: &str) -> Option<String> {
@@ -65,8 +65,8 @@ impl ConfigSource for WithoutExternalValues<'_> {
         self.0.ok_or(io::ErrorKind::NotFound)?.read(path)
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        self.0.ok_or(io::ErrorKind::NotFound)?.list(folder)
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        self.0.ok_or(io::ErrorKind::NotFound)?.list(directory)
     }
 
     fn env(&self, _: &str) -> Option<String> {

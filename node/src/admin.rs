@@ -307,7 +307,7 @@ impl AdminApi {
     pub fn body_max(head: &Parts) -> usize {
         match AdminTarget::of(head.uri.path()).ok().and_then(|target| target.page.operation(&head.method)).map(|it| it.body_kind) {
             Some(path_table::BodyKind::Document) => documents::DOCUMENT_BODY_MAX,
-            Some(path_table::BodyKind::Folder) => documents::FOLDER_BODY_MAX,
+            Some(path_table::BodyKind::Directory) => documents::DIRECTORY_BODY_MAX,
             Some(path_table::BodyKind::Small) | None => BODY_MAX,
         }
     }

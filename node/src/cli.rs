@@ -287,8 +287,8 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>, mut environment: Hash
     };
     // It has the help of all commands, which a node would keep for as long as it runs.
     drop(command);
-    if let Verb::Run(run::Args { state_dir: Some(folder), .. }) = &cli.verb {
-        environment.insert(::config::STATE_DIR_VARIABLE.into(), folder.to_string_lossy().into());
+    if let Verb::Run(run::Args { state_dir: Some(directory), .. }) = &cli.verb {
+        environment.insert(::config::STATE_DIR_VARIABLE.into(), directory.to_string_lossy().into());
     }
     let context = CliContext { knows_installation: !matches!(cli.verb, Verb::Run(_)), ..CliContext::new(environment, program, sockets) };
     let mut out = io::stdout();

@@ -111,15 +111,15 @@ pub enum BackupError {
 
 impl Backup {
     /// Reads the files of a node, which may be running.
-    pub fn read_from(disk: Arc<dyn Disk>, folder: &Path) -> Result<Self, StoreError> {
+    pub fn read_from(disk: Arc<dyn Disk>, directory: &Path) -> Result<Self, StoreError> {
         // The records are read first. An API key created between the two reads is then missing. The other way around,
         // its pepper might be missing.
-        let records = read(&disk, folder, RECORDS_FILE)?;
+        let records = read(&disk, directory, RECORDS_FILE)?;
         // A document is stored before its record.
-        let mut documents = read(&disk, folder, DOCUMENTS_FILE)?;
+        let mut documents = read(&disk, directory, DOCUMENTS_FILE)?;
         // What has crashed this node says nothing about the next one.
         documents.remove(crate::documents::GUARD);
-        let mut node = read(&disk, folder, NODE_FILE)?;
+        let mut node = read(&disk, directory, NODE_FILE)?;
         // A node that starts from the backup of a running one has no unclean end to report.
         node.remove(RUN);
         Ok(Self { records, documents, node, files: StoredRecords::new() })
@@ -142,12 +142,12 @@ impl Backup {
     }
 
     /// Writes the content of the backup into a directory whose files are empty or missing.
-    pub fn restore(&self, disk: &Arc<dyn Disk>, folder: &Path) -> Result<(), BackupError> {
-        let lock = folder.join(LOCK);
+    pub fn restore(&self, disk: &Arc<dyn Disk>, directory: &Path) -> Result<(), BackupError> {
+        let lock = directory.join(LOCK);
         let held = disk.open(&lock).map_err(|error| StoreError::io(&lock, &error))?;
         let files = [(NODE_FILE, &self.node), (RECORDS_FILE, &self.records)];
         let documents = (!self.documents.is_empty()).then_some((DOCUMENTS_FILE, &self.documents));
-        let files: Vec<_> = files.into_iter().chain(documents).map(|(name, content)| (folder.join(name), content)).collect();
+        let files: Vec<_> = files.into_iter().chain(documents).map(|(name, content)| (directory.join(name), content)).collect();
         for (file, _) in &files {
             // Files that cannot be read are not overwritten: they may still be recovered.
             if !matches!(RedbFile::new(disk.clone(), file.clone()).read(), Ok(records) if records.is_empty()) {
@@ -158,12 +158,12 @@ impl Backup {
         if !self.files.keys().all(|path| is_plain(path)) {
             return Err(BackupError::Damaged);
         }
-        let mut others = self.files.keys().map(|path| folder.join(path));
+        let mut others = self.files.keys().map(|path| directory.join(path));
         if let Some(file) = others.find(|file| disk.stamp(file).is_ok_and(|stamp| stamp.length > 0)) {
             return Err(BackupError::FileExists(file.into()));
         }
-        for (path, content) in self.files.iter().map(|(path, content)| (folder.join(path), content)) {
-            crate::replace_in_folder(&**disk, &path, content).map_err(|error| StoreError::io(&path, &error))?;
+        for (path, content) in self.files.iter().map(|(path, content)| (directory.join(path), content)) {
+            crate::replace_in_directory(&**disk, &path, content).map_err(|error| StoreError::io(&path, &error))?;
         }
         for (file, content) in files {
             let changes: Vec<(&str, Option<&[u8]>)> = content.iter().map(|(name, content)| (name.as_str(), Some(&content[..]))).collect();
@@ -260,8 +260,8 @@ impl Backup {
 }
 
 /// Reads the records of one store file. A missing file is not created, because it would belong to the user who makes the backup.
-fn read(disk: &Arc<dyn Disk>, folder: &Path, name: &str) -> Result<StoredRecords, StoreError> {
-    let file = folder.join(name);
+fn read(disk: &Arc<dyn Disk>, directory: &Path, name: &str) -> Result<StoredRecords, StoreError> {
+    let file = directory.join(name);
     if disk.is_absent(&file) { Ok(StoredRecords::new()) } else { RedbFile::new(disk.clone(), file).read() }
 }
 

@@ -17,8 +17,8 @@ pub struct DocumentStore {
 }
 
 impl DocumentStore {
-    pub fn new(disk: Arc<dyn Disk>, folder: Option<&Path>) -> Self {
-        let file = folder.map(|folder| folder.join(DOCUMENTS_FILE));
+    pub fn new(disk: Arc<dyn Disk>, directory: Option<&Path>) -> Self {
+        let file = directory.map(|directory| directory.join(DOCUMENTS_FILE));
         let exists = file.as_ref().is_some_and(|file| !disk.is_absent(file));
         Self { store: file.map(|file| Box::new(RedbFile::sole_writer(disk, file)) as _), exists }
     }

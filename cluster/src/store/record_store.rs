@@ -35,17 +35,17 @@ impl RecordStore {
     /// Opens the record file of a node that is about to run, and passes its records to `take` one after the other. A file that cannot be
     /// read is neither changed nor written. If [`RecordStore::trouble`] has a value, the records may be incomplete: the tombstones of some
     /// revoked API keys may be missing.
-    pub fn open(disk: Arc<dyn Disk>, folder: Option<&Path>, take: impl FnMut(Record)) -> (Self, LoadedExtras) {
-        match folder {
-            Some(folder) => Self::from_store(Box::new(redb::RedbFile::sole_writer(disk, folder.join(RECORDS_FILE))), take),
+    pub fn open(disk: Arc<dyn Disk>, directory: Option<&Path>, take: impl FnMut(Record)) -> (Self, LoadedExtras) {
+        match directory {
+            Some(directory) => Self::from_store(Box::new(redb::RedbFile::sole_writer(disk, directory.join(RECORDS_FILE))), take),
             None => (Self { store: None, trouble: Some(StoreError::NoStateDir) }, LoadedExtras::default()),
         }
     }
 
     /// Reads the file of a node that may be running and may write meanwhile. Needs memory for all of it.
-    pub fn read_shared(disk: Arc<dyn Disk>, folder: &Path, mut take: impl FnMut(Record)) -> Result<LoadedExtras, StoreError> {
+    pub fn read_shared(disk: Arc<dyn Disk>, directory: &Path, mut take: impl FnMut(Record)) -> Result<LoadedExtras, StoreError> {
         let mut extras = LoadedExtras::default();
-        let stored = redb::RedbFile::new(disk, folder.join(RECORDS_FILE)).read()?;
+        let stored = redb::RedbFile::new(disk, directory.join(RECORDS_FILE)).read()?;
         for (name, encoded) in &stored {
             extras.read(name, encoded, &mut take);
         }

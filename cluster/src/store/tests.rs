@@ -162,7 +162,7 @@ impl Drop for FaultyFile {
     }
 }
 
-fn folder() -> Option<&'static Path> {
+fn directory() -> Option<&'static Path> {
     Some(Path::new("/var/lib/shoal"))
 }
 
@@ -175,7 +175,7 @@ fn beside() -> PathBuf {
 }
 
 fn open(disk: &Arc<Faulty>) -> NodeStore {
-    NodeStore::open(disk.clone(), folder()).expect("no other node has it open")
+    NodeStore::open(disk.clone(), directory()).expect("no other node has it open")
 }
 
 /// Reads the records of the store file twice: one by one with `each`, and all at once with `read`.
@@ -257,9 +257,9 @@ fn a_second_node_in_the_same_folder_is_refused_but_commands_are_not() {
     let node = open(&disk);
     fill(&node);
     let lock = Path::new("/var/lib/shoal").join(LOCK);
-    assert_eq!(NodeStore::open(disk.clone(), folder()).err(), Some(StoreError::InUse { file: lock }));
+    assert_eq!(NodeStore::open(disk.clone(), directory()).err(), Some(StoreError::InUse { file: lock }));
 
-    let beside = NodeStore::open_shared(disk.clone(), folder()).expect("the file is only open while something is written");
+    let beside = NodeStore::open_shared(disk.clone(), directory()).expect("the file is only open while something is written");
     let mut ring = beside.keyring().expect("it was kept");
     ring.add(crate::keyring::KeyPurpose::Hash, SecretKey::new([9; 32])).expect("there is room");
     beside.keep_keyring(&ring).expect("the node writes nothing right now");
@@ -268,7 +268,7 @@ fn a_second_node_in_the_same_folder_is_refused_but_commands_are_not() {
     assert!(node.keyring() == Some(ring));
 
     drop(node);
-    assert!(NodeStore::open(disk, folder()).is_ok());
+    assert!(NodeStore::open(disk, directory()).is_ok());
 }
 
 #[test]
@@ -323,7 +323,7 @@ fn a_foreign_file_is_not_changed() {
         assert_eq!(node_store.keep_credentials(&credentials()), Err(StoreError::Damaged { file: file() }));
         assert_eq!(node_store.credentials(), Some(credentials()));
         assert_eq!(disk.content(), content);
-        assert_eq!(NodeStore::open_shared(disk, folder()).err(), Some(StoreError::Damaged { file: file() }));
+        assert_eq!(NodeStore::open_shared(disk, directory()).err(), Some(StoreError::Damaged { file: file() }));
     }
 }
 

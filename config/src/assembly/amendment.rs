@@ -200,7 +200,7 @@ impl Latest {
                 && before.node_values.get(name) == after.node_values.get(name)
                 && after.shares_definitions_of(whole, name)
         };
-        (&before.problems, &before.gateway.files, &before.folders) == (&after.problems, &after.gateway.files, &after.folders)
+        (&before.problems, &before.gateway.files, &before.directories) == (&after.problems, &after.gateway.files, &after.directories)
             && whole.problems.iter().filter(is_about_changed).all(|problem| before.problems.contains(problem))
             && has_cors(before) == has_cors(after)
             && pods(after).is_subset(&pods(before))

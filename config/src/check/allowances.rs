@@ -2,7 +2,7 @@
 
 use super::NodeSections;
 use crate::{
-    Allowances, ConfigOrigin, TOKEN_FOLDERS,
+    Allowances, ConfigOrigin, TOKEN_DIRECTORIES,
     allowances::{Allowance, NodeResource},
     check_document_pattern,
     file::{ConfigReader, allowance::AllowTable, permission::OwnResource},
@@ -56,10 +56,10 @@ impl NodeSections {
 
         let own_files = r.texts.sources().into_iter().map(|(path, _)| path);
         let variable = |name| r.implied_variable(name).filter(|value| !value.is_empty());
-        let token_folders = TOKEN_FOLDERS.iter().filter_map(|(base, folder)| Some(Path::new(&variable(base)?).join(folder)));
+        let token_directories = TOKEN_DIRECTORIES.iter().filter_map(|(base, directory)| Some(Path::new(&variable(base)?).join(directory)));
         let mut allowances = Allowances {
             granted: self.allowed.iter().cloned().chain([of_served]).collect(),
-            private_paths: own_files.chain(token_folders).chain(self.node.state_dir.clone()).collect(),
+            private_paths: own_files.chain(token_directories).chain(self.node.state_dir.clone()).collect(),
             private_variables: Vec::new(),
             private_secrets: Vec::new(),
             admin: self.admin.as_ref().and_then(|admin| admin.bind),

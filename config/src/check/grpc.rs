@@ -33,10 +33,10 @@ pub(super) fn grpc(table: &Spanned<GrpcTable>, service: &ServiceTable, r: &mut C
             if files.value.0.is_empty() && table.meta.has_valid(&["proto"]) {
                 r.problems.error(codes::EMPTY, files.at, "`proto` names no file").help("write proto = \"orders.proto\"");
             }
-            let folders = table.include.iter().flat_map(|folders| &folders.value.0);
+            let directories = table.include.iter().flat_map(|directories| &directories.value.0);
             ProtoSource::Files {
                 files: files.value.0.iter().map(|file| file.value.0.clone()).collect(),
-                include: folders.map(|folder| folder.value.0.clone()).collect(),
+                include: directories.map(|directory| directory.value.0.clone()).collect(),
             }
         }
         (None, Some(set)) => ProtoSource::DescriptorSet(set.value.0.clone()),

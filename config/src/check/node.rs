@@ -37,7 +37,7 @@ pub(super) fn node(node: Spanned<NodeTable>, r: &mut ConfigReader<'_>) -> NodeCo
         workers: node.workers.map(|workers| workers.get()),
         max_connections: node.max_connections.get(),
         max_connections_per_address: node.max_connections_per_address.get(),
-        upload_dir: node.upload_dir.as_ref().map_or_else(|| "/var/tmp".into(), |folder| folder.value.0.clone()),
+        upload_dir: node.upload_dir.as_ref().map_or_else(|| "/var/tmp".into(), |directory| directory.value.0.clone()),
         upload_space: node.upload_space.value.0,
         memory: node.memory.map(|memory| memory.value.0),
         overload: node.overload.value,
@@ -51,8 +51,8 @@ pub(super) fn node(node: Spanned<NodeTable>, r: &mut ConfigReader<'_>) -> NodeCo
 
 /// The `state_dir` of the file, or else that of the environment.
 pub(super) fn state_dir(node: &NodeTable, r: &ConfigReader<'_>) -> Option<std::path::PathBuf> {
-    let of_environment = || r.implied_variable(crate::STATE_DIR_VARIABLE).filter(|folder| !folder.is_empty()).map(Into::into);
-    node.state_dir.as_ref().map(|folder| folder.value.0.clone()).or_else(of_environment)
+    let of_environment = || r.implied_variable(crate::STATE_DIR_VARIABLE).filter(|directory| !directory.is_empty()).map(Into::into);
+    node.state_dir.as_ref().map(|directory| directory.value.0.clone()).or_else(of_environment)
 }
 
 pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut ConfigReader<'_>) -> Option<ListenerConfig> {

@@ -20,7 +20,7 @@ section! {
         proto: OneOrMany<PublicFile>,
         /// Directories that are searched, in this order, for the imports of the `proto` files, before the directories of the files
         /// themselves. The files in `google/protobuf`, `google/api/annotations.proto` and `google/rpc/error_details.proto` are built in.
-        include: OneOrMany<Folder>,
+        include: OneOrMany<Directory>,
         /// File with compiled Protobuf definitions and their imports, as written by `protoc --include_imports -o FILE` or
         /// `buf build -o FILE`.
         descriptor_set: PublicFile,
@@ -44,9 +44,9 @@ section! {
 
 /// A directory that the node reads files from.
 #[derive(Clone, Debug)]
-pub(crate) struct Folder(pub(crate) PathBuf);
+pub(crate) struct Directory(pub(crate) PathBuf);
 
-impl ConfigValue for Folder {
+impl ConfigValue for Directory {
     fn schema() -> ValueSchema {
         ValueSchema::text("a directory", "/etc/shoal/proto")
     }

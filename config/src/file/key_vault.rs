@@ -58,13 +58,13 @@ impl ConfigValue for VaultPattern {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        let pattern = text.trim_end_matches('/').rsplit_once('/').and_then(|(folder, name)| {
-            let plain = VaultSecret::parse(&format!("{folder}/{}", name.replace('*', "a"))).ok()?;
+        let pattern = text.trim_end_matches('/').rsplit_once('/').and_then(|(directory, name)| {
+            let plain = VaultSecret::parse(&format!("{directory}/{}", name.replace('*', "a"))).ok()?;
             if plain.without_version() != plain.as_str() {
                 return None;
             }
-            let (folder, _) = plain.as_str().rsplit_once('/')?;
-            Some(Self(format!("{folder}/{}", name.to_ascii_lowercase()).into()))
+            let (directory, _) = plain.as_str().rsplit_once('/')?;
+            Some(Self(format!("{directory}/{}", name.to_ascii_lowercase()).into()))
         });
         if pattern.is_none() {
             let problem = r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` does not name Key Vault secrets"));

@@ -53,7 +53,7 @@ pub struct ConfigReader<'s> {
     /// Files that the configuration refers to, even if they could not be read. One may be here several times.
     pub(crate) referenced_files: Vec<PathBuf>,
     /// Directories in which includes with `*` were searched.
-    pub(crate) searched_folders: BTreeSet<PathBuf>,
+    pub(crate) searched_directories: BTreeSet<PathBuf>,
     pub(crate) carried: CarriedFiles,
     pub(crate) permissions: Permissions,
     pub(crate) compiled: CompiledFiles,
@@ -114,7 +114,7 @@ impl<'s> ConfigReader<'s> {
             problems: ProblemList::default(),
             header_names: HeaderNameLog::default(),
             referenced_files: Vec::new(),
-            searched_folders: BTreeSet::new(),
+            searched_directories: BTreeSet::new(),
             carried: CarriedFiles::default(),
             permissions: Permissions::default(),
             compiled: CompiledFiles::default(),
@@ -289,12 +289,12 @@ impl<'s> ConfigReader<'s> {
         self.carried.read(path).unwrap_or_else(|| self.source.read(path))
     }
 
-    pub(crate) fn list(&mut self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        if let Some(files) = self.carried.list(folder) {
+    pub(crate) fn list(&mut self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        if let Some(files) = self.carried.list(directory) {
             return Ok(files);
         }
-        self.searched_folders.insert(folder.to_path_buf());
-        self.source.list(folder)
+        self.searched_directories.insert(directory.to_path_buf());
+        self.source.list(directory)
     }
 
     pub(crate) fn read_file(&mut self, path: &Path, at: Span) -> Option<Vec<u8>> {

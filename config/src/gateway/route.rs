@@ -12,7 +12,7 @@ mod transparency;
 pub(crate) use alternatives::ServiceTerms;
 pub use alternatives::{BodyOperation, BodyOperations, Fallback, OTHER_OPERATIONS, OperationSelector};
 pub(crate) use answers::ErrorSelector;
-pub use answers::{CookieFlags, ErrorPage, ErrorPages, FileFolder};
+pub use answers::{CookieFlags, ErrorPage, ErrorPages, FileDirectory};
 pub use content_types::content_type_of;
 pub use cost::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, ModelApi, ModelSign, ReportedCost};
 pub use destinations::{Destination, Way};
@@ -45,7 +45,7 @@ pub struct Route {
     pub matcher: Arc<RouteMatcher>,
     pub action: RouteAction,
     /// The directory from which the route serves static files. If the route also has a service, requests that match no file are forwarded.
-    pub files: Option<Arc<FileFolder>>,
+    pub files: Option<Arc<FileDirectory>>,
     pub errors: Option<Arc<ErrorPages>>,
     /// The API versions of this route. If set, a request is handled by the route of its API version instead of this one.
     pub versions: Option<Box<RouteVersions>>,

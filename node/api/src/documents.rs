@@ -28,7 +28,8 @@ pub struct DocumentFiles {
 /// Several configuration documents that are checked, tried and served as one change. Other documents stay as they are.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Folder {
+#[serde(rename = "Folder")]
+pub struct Directory {
     /// The documents to apply, by name.
     pub documents: BTreeMap<Arc<str>, DocumentFiles>,
     /// The configuration documents that the change removes, if they exist.
@@ -40,7 +41,7 @@ pub struct Folder {
     pub expect: BTreeMap<Arc<str>, String>,
 }
 
-/// What [`Folder::expect`] takes for a document that must not exist yet.
+/// What [`Directory::expect`] takes for a document that must not exist yet.
 pub const NO_REVISION: &str = "none";
 
 /// The text of a file, or its bytes if it is no UTF-8.

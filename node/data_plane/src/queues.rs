@@ -34,7 +34,7 @@ pub use queue::{Queue, QueueStatus};
 pub(crate) use request_states::RequestState;
 pub(crate) use schedule::{Entry, Outcome, Schedule};
 
-pub use books::FOLDER as BOOKS_FOLDER;
+pub use books::DIRECTORY as BOOKS_DIRECTORY;
 
 use crate::telemetry::{Telemetry, log as node_log};
 use cluster::{World, lock, offload};
@@ -56,13 +56,13 @@ const QUESTIONS_MAX: usize = 256;
 pub(crate) const DELIVERED_BYTES_MAX: usize = 64 << 20;
 
 /// The directory of the queues' files, within `state_dir`.
-pub const FOLDER: &str = "queues";
+pub const DIRECTORY: &str = "queues";
 
 /// The queues that are or were in the node's configuration. A queue that is removed keeps its files.
 pub struct Queues {
     world: Arc<dyn World>,
     telemetry: Arc<Telemetry>,
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     by_name: Mutex<BTreeMap<Arc<str>, Arc<Queue>>>,
     has_listed: AtomicBool,
     pub(crate) questions: Semaphore,
@@ -71,10 +71,10 @@ pub struct Queues {
 
 impl Queues {
     pub fn new(world: Arc<dyn World>, telemetry: Arc<Telemetry>, state_dir: Option<&Path>) -> Self {
-        let folder = state_dir.map(|folder| folder.join(FOLDER));
+        let directory = state_dir.map(|directory| directory.join(DIRECTORY));
         let questions = Semaphore::new(QUESTIONS_MAX);
         let delivered_bytes = Arc::new(Semaphore::new(DELIVERED_BYTES_MAX));
-        Self { world, telemetry, folder, by_name: Mutex::default(), has_listed: AtomicBool::new(false), questions, delivered_bytes }
+        Self { world, telemetry, directory, by_name: Mutex::default(), has_listed: AtomicBool::new(false), questions, delivered_bytes }
     }
 
     fn by_name(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Arc<Queue>>> {
@@ -82,7 +82,7 @@ impl Queues {
     }
 
     pub fn get_or_add(&self, name: &Arc<str>) -> Arc<Queue> {
-        let new = || Arc::new(Queue::new(name.clone(), self.folder.clone(), self.world.clone(), self.telemetry.clone()));
+        let new = || Arc::new(Queue::new(name.clone(), self.directory.clone(), self.world.clone(), self.telemetry.clone()));
         self.by_name().entry(name.clone()).or_insert_with(new).clone()
     }
 
@@ -96,9 +96,10 @@ impl Queues {
 
     /// Adds the queues that have files or message counters on disk from an earlier run. A directory that cannot be read is logged.
     pub async fn add_stored(&self) {
-        let (Some(folder), disk) = (self.folder.clone(), self.world.disk()) else { return };
+        let (Some(directory), disk) = (self.directory.clone(), self.world.disk()) else { return };
         let list = move || {
-            [books::folder_of(&folder), folder].map(|it| disk.list(&it).or_else(cluster::unless_missing).map_err(|error| (it, error)))
+            [books::directory_of(&directory), directory]
+                .map(|it| disk.list(&it).or_else(cluster::unless_missing).map_err(|error| (it, error)))
         };
         match offload(&*self.world, list).await {
             [Ok(books), Ok(files)] => {
@@ -109,15 +110,15 @@ impl Queues {
                 }
                 self.has_listed.store(true, Relaxed);
             }
-            [Err((folder, error)), _] | [_, Err((folder, error))] => {
-                node_log::write_line(format_args!("queues: {} cannot be read, so messages may be missing: {error}", folder.display()));
+            [Err((directory, error)), _] | [_, Err((directory, error))] => {
+                node_log::write_line(format_args!("queues: {} cannot be read, so messages may be missing: {error}", directory.display()));
             }
         }
     }
 
     /// Whether [`Self::add_stored`] has found the queues that earlier runs left on disk. Always true on a node without a `state_dir`.
     pub(crate) fn has_listed(&self) -> bool {
-        self.folder.is_none() || self.has_listed.load(Relaxed)
+        self.directory.is_none() || self.has_listed.load(Relaxed)
     }
 
     /// Runs an operator's command on a queue. The result is null if this node has no such queue, and has `error` if the command failed.

@@ -150,7 +150,7 @@ impl ReplicatedRecords {
     /// Loads the replicated records from the disk. Blocks.
     pub fn open(world: Arc<dyn World>, site: &config::NodeConfig, keys: Arc<ApiKeyRegistry>) -> Self {
         let disk = world.disk();
-        let is_new = site.state_dir.as_ref().is_some_and(|folder| disk.is_absent(&folder.join(RECORDS_FILE)));
+        let is_new = site.state_dir.as_ref().is_some_and(|directory| disk.is_absent(&directory.join(RECORDS_FILE)));
         let records = Self::of(world, site.name.clone(), keys, |take| RecordStore::open(disk, site.state_dir.as_deref(), take));
         Self { is_blank: is_new || records.store.trouble().is_some(), ..records }
     }

@@ -60,7 +60,7 @@ use store::UsageStore;
 use tokio::sync::Notify;
 
 /// The name of the directory for usage files in the `state_dir`.
-pub const FOLDER: &str = "usage";
+pub const DIRECTORY: &str = "usage";
 
 /// The other cluster members, with which this node exchanges usage.
 pub trait UsagePeers: Send + Sync {
@@ -140,11 +140,11 @@ pub struct UsageStatus {
 impl Usage {
     pub fn new(environment: UsageEnvironment, state_dir: Option<&Path>) -> Arc<Self> {
         let world = &environment.world;
-        let folder = state_dir.map(|folder| folder.join(FOLDER));
+        let directory = state_dir.map(|directory| directory.join(DIRECTORY));
         let state = UsageState {
-            key_uses: GreatestValues::new(folder.as_ref().map(|folder| folder.join(key_uses::KEY_USES_FILE))),
-            catalog: Catalog::new(folder.as_deref()),
-            store: UsageStore::new(world.disk(), folder),
+            key_uses: GreatestValues::new(directory.as_ref().map(|directory| directory.join(key_uses::KEY_USES_FILE))),
+            catalog: Catalog::new(directory.as_deref()),
+            store: UsageStore::new(world.disk(), directory),
             recorder: Recorder::new(&environment.node),
         };
         let state = Arc::new(tokio::sync::Mutex::new(state));

@@ -4,7 +4,7 @@
 
 pub mod address_guard;
 mod blocking;
-mod folder_owner;
+mod directory_owner;
 mod inherited;
 #[cfg_attr(not(target_os = "linux"), path = "world/no_page_cache.rs")]
 pub(crate) mod page_cache;
@@ -21,7 +21,7 @@ pub(crate) use stream::{FILE_PART_MAX, FileSocket};
 
 use self::{
     blocking::{BlockingJob, BlockingThreads},
-    folder_owner::FolderOwner,
+    directory_owner::DirectoryOwner,
     stream::RealStream,
     tcp::{RealListener, connect_tcp},
 };
@@ -151,7 +151,7 @@ const FILE_MAX: u64 = 64 << 20;
 #[derive(Default)]
 struct RealDisk {
     remote: Option<Arc<dyn RemoteFiles>>,
-    owner: FolderOwner,
+    owner: DirectoryOwner,
 }
 
 /// The permissions of a file with secrets in it.
@@ -164,7 +164,7 @@ fn temporary_path(path: &Path) -> PathBuf {
     beside.into()
 }
 
-fn replace(path: &Path, content: &[u8], mode: u32, owner: &FolderOwner) -> io::Result<()> {
+fn replace(path: &Path, content: &[u8], mode: u32, owner: &DirectoryOwner) -> io::Result<()> {
     let beside = temporary_path(path);
     // A temporary file from an earlier attempt may be readable by other users, or be a link.
     std::fs::remove_file(&beside).or_else(cluster::unless_missing)?;
@@ -176,8 +176,8 @@ fn replace(path: &Path, content: &[u8], mode: u32, owner: &FolderOwner) -> io::R
         return Err(error);
     }
     // The rename itself is durable only once its folder is.
-    match path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
-        Some(folder) => std::fs::File::open(folder)?.sync_all(),
+    match path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
+        Some(directory) => std::fs::File::open(directory)?.sync_all(),
         None => Ok(()),
     }
 }
@@ -276,11 +276,11 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty())
-            && !folder.exists()
+        if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty())
+            && !directory.exists()
         {
-            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-            self.owner.adopt_folder(folder);
+            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+            self.owner.adopt_directory(directory);
         }
         let existing = || std::fs::OpenOptions::new().read(true).write(true).open(path);
         let opened = match existing() {
@@ -308,8 +308,8 @@ impl Disk for RealDisk {
         std::fs::OpenOptions::new().create(true).append(true).open(path)?.write_all(content)
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        let mut entries = std::fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>()?;
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        let mut entries = std::fs::read_dir(directory)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>()?;
         entries.sort();
         Ok(entries)
     }
@@ -321,8 +321,8 @@ impl Disk for RealDisk {
         stamp_of(&std::fs::metadata(path)?)
     }
 
-    fn keep_owner_of(&self, folder: &Path) {
-        self.owner.set(folder);
+    fn keep_owner_of(&self, directory: &Path) {
+        self.owner.set(directory);
     }
 
     fn open_to_serve(&self, path: &Path) -> io::Result<(Box<dyn DiskFile>, FileStamp)> {
@@ -349,8 +349,8 @@ impl Disk for RealDisk {
         Ok((Box::new(RealFile { file, path: path.into(), is_local: true }), stamp))
     }
 
-    fn create_unnamed(&self, folder: &Path) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(RealFile { file: unnamed_file(folder)?, path: PathBuf::new(), is_local: false }))
+    fn create_unnamed(&self, directory: &Path) -> io::Result<Box<dyn DiskFile>> {
+        Ok(Box::new(RealFile { file: unnamed_file(directory)?, path: PathBuf::new(), is_local: false }))
     }
 
     fn cached_real_path(&self, path: &Path) -> io::Result<PathBuf> {
@@ -358,15 +358,15 @@ impl Disk for RealDisk {
     }
 }
 
-fn unnamed_file(folder: &Path) -> io::Result<std::fs::File> {
+fn unnamed_file(directory: &Path) -> io::Result<std::fs::File> {
     let mut options = std::fs::OpenOptions::new();
     options.read(true).write(true).mode(OWNER_ONLY);
     #[cfg(target_os = "linux")]
-    if let Ok(file) = options.clone().custom_flags(rustix::fs::OFlags::TMPFILE.bits() as i32).open(folder) {
+    if let Ok(file) = options.clone().custom_flags(rustix::fs::OFlags::TMPFILE.bits() as i32).open(directory) {
         return Ok(file);
     }
     // Without `O_TMPFILE`, the file has a name while it is still empty.
-    let path = folder.join(format!(".shoal-{:016x}", random::random_numbers::<1>()[0]));
+    let path = directory.join(format!(".shoal-{:016x}", random::random_numbers::<1>()[0]));
     let file = options.create_new(true).open(&path)?;
     std::fs::remove_file(path).map(|()| file)
 }
@@ -433,12 +433,12 @@ mod tests {
 
     #[test]
     fn only_the_owner_can_read_files_with_secrets() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let opened = folder.path().join("state/node.redb");
-        let replaced = folder.path().join("root.key");
+        let directory = tempfile::tempdir().expect("a folder");
+        let opened = directory.path().join("state/node.redb");
+        let replaced = directory.path().join("root.key");
         drop(RealDisk::default().open(&opened).expect("a file"));
         // A temporary file from an earlier attempt is replaced and not reused.
-        std::fs::write(folder.path().join("root.key.new"), "old").expect("a file");
+        std::fs::write(directory.path().join("root.key.new"), "old").expect("a file");
         RealDisk::default().replace_secret(&replaced, b"secret").expect("a file");
         assert_eq!((mode(&opened), mode(&replaced), mode(opened.parent().expect("a folder"))), (0o600, 0o600, 0o700));
         assert_eq!(RealDisk::default().read(&replaced).expect("a file"), b"secret");
@@ -446,8 +446,8 @@ mod tests {
 
     #[test]
     fn an_open_file_is_locked() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("node.redb");
+        let directory = tempfile::tempdir().expect("a folder");
+        let path = directory.path().join("node.redb");
         let file = RealDisk::default().open(&path).expect("a file");
         assert_eq!(RealDisk::default().open(&path).err().map(|error| error.kind()), Some(io::ErrorKind::WouldBlock));
         file.write_at(3, b"abc").expect("a file that can be written");

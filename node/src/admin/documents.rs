@@ -1,12 +1,12 @@
 //! The admin API handlers for the configuration that the cluster holds: its documents (named configuration files), their history, and
 //! changes of them.
 
-mod folders;
+mod directories;
 mod options;
 mod parts;
 mod rollback;
 
-pub(super) use folders::FOLDER_BODY_MAX;
+pub(super) use directories::DIRECTORY_BODY_MAX;
 
 use super::{AdminBody, AdminError, AdminRequest, AdminResult, EntityTag, Reply, pages::json_response_of, reply::page_and_link};
 use crate::{

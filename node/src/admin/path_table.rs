@@ -74,7 +74,7 @@ pub(super) enum BodyKind {
     Small,
     /// The body is a configuration document, as JSON or TOML.
     Document,
-    Folder,
+    Directory,
 }
 
 /// One HTTP method of an admin API path, with its handler and its OpenAPI description.
@@ -152,8 +152,8 @@ impl AdminOperation {
         self
     }
 
-    fn with_folder(mut self) -> Self {
-        self.body_kind = BodyKind::Folder;
+    fn with_directory(mut self) -> Self {
+        self.body_kind = BodyKind::Directory;
         self
     }
 

@@ -3,7 +3,7 @@
 //! The backup of any node has all clients and API keys of the cluster. The backup of a node that can sign certificates also has the
 //! region's CA, so it can restore a region that has lost all its disks.
 
-mod folder;
+mod directory;
 mod guard;
 mod job;
 mod reporting;
@@ -113,8 +113,8 @@ impl BackupSummary {
             made: label.made,
             records: backup.len(),
             has_documents: backup.has_documents(),
-            has_usage: has_folder(backup, usage::FOLDER),
-            has_queues: has_folder(backup, queues::FOLDER),
+            has_usage: has_directory(backup, usage::DIRECTORY),
+            has_queues: has_directory(backup, queues::DIRECTORY),
             restored_into: None,
         }
     }
@@ -139,7 +139,7 @@ impl PassphraseArgs {
 
 pub(super) fn backup(args: &BackupArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let here = ConfiguredNode::with_state_dir(args.config.as_ref(), context, terminal);
-    let Some(to) = &args.to else { return reporting::forget(&here?.folder, context, terminal) };
+    let Some(to) = &args.to else { return reporting::forget(&here?.directory, context, terminal) };
     let reporter = Reporter::new(args, to, here.as_ref().ok(), context);
     let made = match here.and_then(|here| prepare(args, to, here, context)) {
         Ok(job) => match args.every {
@@ -166,7 +166,7 @@ fn prepare<'a>(args: &'a BackupArgs, to: &'a Path, here: ConfiguredNode, context
         return Err(CliError::usage("--every is too short", "use at least 1s, as in --every 24h"));
     }
     let job = BackupJob { args, to, here, passphrase, context };
-    job.folder()?;
+    job.directory()?;
     Ok(job)
 }
 
@@ -185,7 +185,7 @@ fn repeat(every: Duration, job: &BackupJob<'_>, reporter: &Reporter<'_>, termina
         if runtime.block_on(async { tokio::time::timeout(pause, signals.leaving()).await }).is_ok() {
             return Ok(Exit::Ok);
         }
-        let recent = job.folder().ok().flatten().and_then(|folder| folder.recent(job.own_name(), every, world.wall_time()));
+        let recent = job.directory().ok().flatten().and_then(|directory| directory.recent(job.own_name(), every, world.wall_time()));
         let made = match recent {
             None => job.make(terminal),
             // A loss is reported now, and not only when the next backup is due.
@@ -203,16 +203,16 @@ fn repeat(every: Duration, job: &BackupJob<'_>, reporter: &Reporter<'_>, termina
     }
 }
 
-fn has_folder(backup: &Backup, folder: &str) -> bool {
-    backup.files.keys().any(|path| Path::new(path).starts_with(folder))
+fn has_directory(backup: &Backup, directory: &str) -> bool {
+    backup.files.keys().any(|path| Path::new(path).starts_with(directory))
 }
 
 fn contents(backup: &Backup) -> String {
     let parts = [
         (true, "clients, keys, the audit log, quotas and certificates"),
         (backup.has_documents(), "documents of the configuration"),
-        (has_folder(backup, usage::FOLDER), "usage and the last uses of keys, as far as this node has stored them"),
-        (has_folder(backup, queues::FOLDER), "messages in this node's queues on disk (`shoal backup --queues`)"),
+        (has_directory(backup, usage::DIRECTORY), "usage and the last uses of keys, as far as this node has stored them"),
+        (has_directory(backup, queues::DIRECTORY), "messages in this node's queues on disk (`shoal backup --queues`)"),
         (false, "the node's configuration file, and the files and secrets that it names"),
         (false, "messages in brokers, and the cache"),
     ];
@@ -245,8 +245,8 @@ mod tests {
 
     #[test]
     fn a_passphrase_file_may_have_a_byte_order_mark_and_a_line_end() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = folder.path().join("passphrase");
+        let directory = tempfile::tempdir().expect("a folder");
+        let file = directory.path().join("passphrase");
         let disk = RealWorld::new().disk();
         for saved in ["correct horse", "correct horse\n", "\u{feff}correct horse\r\n"] {
             disk.replace(&file, saved.as_bytes()).expect("a file");

@@ -13,13 +13,13 @@ pub(super) type CopiedFiles = BTreeMap<String, Vec<u8>>;
 /// adds what has come meanwhile misses no message that has moved during the first.
 pub(super) fn copy(
     disk: &dyn Disk,
-    (state_dir, folder): (&Path, &str),
+    (state_dir, directory): (&Path, &str),
     rounds: usize,
     size_max: usize,
     files: &mut CopiedFiles,
 ) -> io::Result<()> {
     let mut size = files.values().map(Vec::len).sum::<usize>();
-    let path = disk.real_path(&state_dir.join(folder))?;
+    let path = disk.real_path(&state_dir.join(directory))?;
     for path in (0..rounds).map(|_| disk.list(&path).or_else(unless_missing)) {
         for path in path? {
             let Some(name) = path.file_name().and_then(|name| name.to_str()).filter(|name| !name.ends_with(".new")) else { continue };
@@ -28,7 +28,7 @@ pub(super) fn copy(
                 Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) => continue,
                 opened => opened.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?.0,
             };
-            let content = files.entry(format!("{folder}/{name}")).or_default();
+            let content = files.entry(format!("{directory}/{name}")).or_default();
             let before = content.len();
             let length = usize::try_from(file.length()?).unwrap_or(usize::MAX);
             if length > before {

@@ -107,7 +107,7 @@ fn init(args: InitArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Re
             format!("use at least {}", format_duration(LIFE_MIN)),
         ));
     }
-    let key_file = args.root_key.clone().unwrap_or_else(|| here.folder.join(ROOT_KEY));
+    let key_file = args.root_key.clone().unwrap_or_else(|| here.directory.join(ROOT_KEY));
     match &args.region {
         None => create_cluster(&here, &key_file, life, args.output, context, terminal),
         Some(region) => create_region_authority(&here, region, &key_file, life, &args, context, terminal),
@@ -132,7 +132,7 @@ fn create_cluster(
     }
     let memory = here.memory(context)?;
     if memory.credentials().is_some() || memory.keyring().is_some() || !memory.region_authorities().is_empty() {
-        return Err(already_exists(format!("the node in {} is in a cluster already", here.folder.display())));
+        return Err(already_exists(format!("the node in {} is in a cluster already", here.directory.display())));
     }
 
     let cluster = here.cluster();
@@ -158,7 +158,7 @@ fn create_cluster(
             "authority": root.hash().to_string(),
             "node": node,
             "region": region,
-            "state_dir": here.folder.display().to_string(),
+            "state_dir": here.directory.display().to_string(),
             "root_certificate": certificate_file.display().to_string(),
             "root_key_file": key_file.display().to_string(),
             "certificate_life_s": life.as_secs(),
@@ -178,7 +178,7 @@ fn create_cluster(
          3. {program} cluster token -c {file}   prints a token for the next node",
         cluster.name,
         root.hash(),
-        here.folder.display(),
+        here.directory.display(),
         certificate_file.display(),
         key_file.display(),
         format_duration(life),

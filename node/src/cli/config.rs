@@ -98,10 +98,10 @@ fn dump(config: Option<&PathBuf>, context: &CliContext, terminal: &mut Terminal<
     let here = ConfiguredNode::with_state_dir(config, context, terminal)?;
     let disk = context.world.disk();
     // Opening a missing file would create it, owned by the current user.
-    disk.stamp(&here.folder.join(RECORDS_FILE))
-        .map_err(|error| memory_error(format!("{}: {error}", here.folder.join(RECORDS_FILE).display())))?;
+    disk.stamp(&here.directory.join(RECORDS_FILE))
+        .map_err(|error| memory_error(format!("{}: {error}", here.directory.join(RECORDS_FILE).display())))?;
     let mut dumped = String::new();
-    let archived = RecordStore::read_shared(disk, &here.folder, |record| dumped += &format!("{}\n", clients::record_json(&record)));
+    let archived = RecordStore::read_shared(disk, &here.directory, |record| dumped += &format!("{}\n", clients::record_json(&record)));
     let archived = archived.map_err(|error| memory_error(error.to_string()))?;
     write!(terminal.out, "{dumped}")?;
     if archived.damaged > 0 {

@@ -13,7 +13,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct ConfiguredNode {
     pub(super) file: PathBuf,
     pub(super) node: NodeIdentity,
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
 }
 
 impl ConfiguredNode {
@@ -57,9 +57,9 @@ impl ConfiguredNode {
         };
         let no_state_dir = ("the node has no state_dir", "add state_dir = \"/var/lib/shoal\" to [node]");
         match (lacks(&node), node.state_dir.clone()) {
-            (None, Some(folder)) => {
-                context.world.disk().keep_owner_of(&folder);
-                Ok(Self { file, node, folder })
+            (None, Some(directory)) => {
+                context.world.disk().keep_owner_of(&directory);
+                Ok(Self { file, node, directory })
             }
             (lack, _) => {
                 let (message, help) = lack.unwrap_or(no_state_dir);
@@ -74,7 +74,7 @@ impl ConfiguredNode {
     }
 
     pub(super) fn memory(&self, context: &CliContext) -> Result<NodeStore, CliError> {
-        retry_while_in_use(|| NodeStore::open_shared(context.world.disk(), Some(&self.folder)))
+        retry_while_in_use(|| NodeStore::open_shared(context.world.disk(), Some(&self.directory)))
     }
 }
 

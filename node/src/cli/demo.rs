@@ -4,7 +4,7 @@
 
 mod buttons;
 mod control;
-mod folder;
+mod directory;
 mod network;
 mod nodes;
 mod services;
@@ -25,7 +25,7 @@ use api::{
 use cluster::World;
 use control::DemoCommand;
 use data_plane::world::threads::Threads;
-use folder::DemoFolder;
+use directory::DemoDirectory;
 use http::{
     HeaderValue, Method, Request,
     header::{AUTHORIZATION, CONTENT_TYPE},
@@ -79,16 +79,16 @@ pub(super) fn demo(args: &Args, context: &CliContext, terminal: &mut Terminal<'_
     if let Some(wish) = &args.wish {
         return runtime.block_on(control::send_command(wish, context, terminal));
     }
-    let folder = DemoFolder::create(context)?;
+    let directory = DemoDirectory::create(context)?;
     let shown = runtime.block_on(async {
         let mut signals = Signals::new()?;
         let world = &context.world;
-        let mut nodes = start_cluster(world, &folder).await?;
+        let mut nodes = start_cluster(world, &directory).await?;
         let mut control = control::listen(&**world).await.map_err(|error| no_port(&error))?;
         let secret = create_client(&**world, &nodes).await?;
         let link = console_link(&**world, &nodes).await?;
         let keys = create_keys(&**world, &nodes).await?;
-        let guide = DemoGuide::of(&nodes, &folder, link, secret, control.address().port(), args, &context.program);
+        let guide = DemoGuide::of(&nodes, &directory, link, secret, control.address().port(), args, &context.program);
         guide.write(terminal.out)?;
 
         let tally = Arc::new(StatusCounts::default());
@@ -143,16 +143,16 @@ fn summary(tally: &StatusCounts) -> String {
 }
 
 /// Starts the services and the nodes, applies the documents, and writes the files to try.
-async fn start_cluster(world: &Arc<dyn World>, folder: &DemoFolder) -> Result<DemoCluster, CliError> {
+async fn start_cluster(world: &Arc<dyn World>, directory: &DemoDirectory) -> Result<DemoCluster, CliError> {
     let mut texts = [MAIN, ORDERS, ORDERS_CHANGE].map(String::from);
     for sample in DemoService::ALL {
         let address = sample.start(&**world).await.map_err(|error| no_port(&error))?;
         texts = texts.map(|text| text.replace(&sample.placeholder(), &address.to_string()));
     }
     let [main, orders, change] = texts;
-    folder.write(&**world, MAIN_FILE, &main)?;
-    folder.write(&**world, ORDERS_FILE, &change)?;
-    let mut nodes = DemoCluster::start_first(world, folder.path()).await?;
+    directory.write(&**world, MAIN_FILE, &main)?;
+    directory.write(&**world, ORDERS_FILE, &change)?;
+    let mut nodes = DemoCluster::start_first(world, directory.path()).await?;
     // While the first node is alone, a change waits for no answer from the other region.
     for (name, file, text) in [(::config::MAIN_DOCUMENT, MAIN_FILE, main), ("orders", ORDERS_FILE, orders)] {
         let path = format!("/v1/documents/{name}?now=true&message=start+of+the+demo");
@@ -279,10 +279,10 @@ const DEMO_REQUESTS: &[DemoRequest] = &[
 ];
 
 impl DemoGuide {
-    fn of(nodes: &DemoCluster, folder: &DemoFolder, link: String, secret: String, control: u16, args: &Args, program: &str) -> Self {
+    fn of(nodes: &DemoCluster, directory: &DemoDirectory, link: String, secret: String, control: u16, args: &Args, program: &str) -> Self {
         let traffic = if args.no_traffic { "no traffic".to_string() } else { format!("{} requests/s of traffic", args.rate) };
         let nodes_shown = nodes.nodes.iter().map(|node| (node.name, node.gateway, node.admin)).collect();
-        let change = folder.shell_word(ORDERS_FILE);
+        let change = directory.shell_word(ORDERS_FILE);
         Self { nodes: nodes_shown, token: nodes.token.clone(), link, secret, change, control, traffic, program: program.to_string() }
     }
 
@@ -394,11 +394,11 @@ mod tests {
         CliContext::new(Default::default(), "shoal".into(), Default::default())
     }
 
-    async fn started() -> (Arc<dyn World>, DemoFolder, DemoCluster) {
+    async fn started() -> (Arc<dyn World>, DemoDirectory, DemoCluster) {
         let context = context();
-        let folder = DemoFolder::create(&context).unwrap_or_else(|failure| panic!("{failure}"));
-        let nodes = start_cluster(&context.world, &folder).await.unwrap_or_else(|failure| panic!("{failure}"));
-        (context.world, folder, nodes)
+        let directory = DemoDirectory::create(&context).unwrap_or_else(|failure| panic!("{failure}"));
+        let nodes = start_cluster(&context.world, &directory).await.unwrap_or_else(|failure| panic!("{failure}"));
+        (context.world, directory, nodes)
     }
 
     async fn orders_status(world: &dyn World, node: &nodes::DemoNode) -> u16 {
@@ -410,19 +410,19 @@ mod tests {
 
     #[test]
     fn the_own_file_has_no_problems_in_a_folder_of_any_name() {
-        let folder = Path::new("/srv/NAME \"of\" it");
-        let text = nodes::node_config(folder, &nodes::DemoNode::unbound(), "\"127.0.0.1:6\"");
+        let directory = Path::new("/srv/NAME \"of\" it");
+        let text = nodes::node_config(directory, &nodes::DemoNode::unbound(), "\"127.0.0.1:6\"");
         let source = OsSource::new([("DEMO_TOKEN".to_string(), "0123456789abcdef0123456789abcdef".to_string())]);
         let loaded = load_text(Path::new("node.toml"), &text, &source);
         assert_eq!(loaded.problems.iter().map(ToString::to_string).collect::<String>(), "");
-        assert_eq!(loaded.gateway.expect("it has no errors").node.state_dir.as_deref(), Some(&*folder.join("eu-1")));
+        assert_eq!(loaded.gateway.expect("it has no errors").node.state_dir.as_deref(), Some(&*directory.join("eu-1")));
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_files_to_try_have_no_problems_and_only_orders_is_a_change() {
-        let (world, folder, nodes) = started().await;
+        let (world, directory, nodes) = started().await;
         for (name, file, is_same) in [("main", MAIN_FILE, true), ("orders", ORDERS_FILE, false)] {
-            let packed = ::config::pack_document(&folder.path().join(file), &OsSource::default()).expect("it was written");
+            let packed = ::config::pack_document(&directory.path().join(file), &OsSource::default()).expect("it was written");
             let path = format!("/v1/documents/{name}/diff");
             let body = json!(api::documents::DocumentFiles::encode(&packed.content)).to_string();
             let draft: serde_json::Value =
@@ -434,7 +434,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn killed_nodes_serve_the_documents_again_however_often_they_are_killed() {
-        let (world, _folder, mut nodes) = started().await;
+        let (world, _directory, mut nodes) = started().await;
         for _ in 0..4 {
             assert!(nodes.kill("us-1").await);
             assert_eq!(nodes.restart_killed().await.unwrap_or_else(|failure| panic!("{failure}")), ["us-1"]);
@@ -445,7 +445,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn every_command_has_the_printed_status_at_every_node() {
-        let (world, _folder, nodes) = started().await;
+        let (world, _directory, nodes) = started().await;
         for node in &nodes.nodes {
             let address = HostAddress { tls: false, host: node.gateway.ip().to_string(), port: node.gateway.port() };
             for attempt in DEMO_REQUESTS {
@@ -469,7 +469,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_caller_that_guesses_keys_ends_up_refused_by_every_node() {
-        let (world, _folder, nodes) = started().await;
+        let (world, _directory, nodes) = started().await;
         let said = traffic::guess_keys(&*world, &nodes.nodes).await;
         assert!(said.lines().skip(1).all(|line| line.contains(" 401 401 401") && line.ends_with(" 429")), "{said}");
         nodes.end().await;
@@ -477,7 +477,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_demo_ends_completely_without_a_drain() {
-        let (world, _folder, nodes) = started().await;
+        let (world, _directory, nodes) = started().await;
         let addresses: Vec<SocketAddr> = nodes.nodes.iter().map(|node| node.gateway).collect();
         let mut ending = Box::pin(nodes.end());
         assert!(futures_util::FutureExt::now_or_never(&mut ending).is_none(), "there is something to wait for");

@@ -1,8 +1,8 @@
 //! `shoal diff`, `apply`, `history`, `rollback`, and the subcommands of `shoal config` for the configuration documents stored in the
 //! cluster.
 
+mod directory;
 mod export;
-mod folder;
 mod guards;
 mod text;
 
@@ -18,7 +18,7 @@ use ::config::{MAIN_DOCUMENT, OsSource, pack_document};
 use api::{
     Page,
     documents::{
-        ChangeReport, ConfigConflicts, DocumentFile, DocumentFiles, Folder, ListedDocument, ListedRevision, ObjectsDiff, ObjectsDraft,
+        ChangeReport, ConfigConflicts, Directory, DocumentFile, DocumentFiles, ListedDocument, ListedRevision, ObjectsDiff, ObjectsDraft,
         RevisionWithFiles, RollbackTarget,
     },
 };
@@ -152,7 +152,7 @@ fn document_path(name: &str) -> String {
 }
 
 impl DraftArgs {
-    fn is_folder(&self, context: &CliContext) -> bool {
+    fn is_directory(&self, context: &CliContext) -> bool {
         context.world.disk().list(&self.file).is_ok()
     }
 
@@ -231,7 +231,7 @@ impl ChangeArgs {
         }
         let report = match target.send(&query, Some(&draft), &self.node.admin, context, terminal) {
             // Another pipeline may have applied the same since the dry run.
-            Err(error) if ["E9044", "E9057"].contains(&error.code) && matches!(target, Target::Document(..) | Target::Folder(_)) => {
+            Err(error) if ["E9044", "E9057"].contains(&error.code) && matches!(target, Target::Document(..) | Target::Directory(_)) => {
                 let again = target.send(&format!("{query}&dry_run=1"), None, &self.node.admin, context, terminal);
                 again.ok().filter(|again| again.same).ok_or(error)?
             }
@@ -249,8 +249,8 @@ impl ChangeArgs {
         terminal: &mut Terminal<'_>,
     ) -> Result<(), CliError> {
         match (target, self.node.output) {
-            (Target::Folder(_), OutputFormat::Json) => {
-                folder::by_document(report).try_for_each(|one| writeln!(terminal.out, "{:#}", json!(one)))?
+            (Target::Directory(_), OutputFormat::Json) => {
+                directory::by_document(report).try_for_each(|one| writeln!(terminal.out, "{:#}", json!(one)))?
             }
             _ => _ = self.node.show(&report.json, text, terminal)?,
         }
@@ -269,7 +269,7 @@ enum Target {
     Document(String, DocumentFiles),
     Removal(String),
     Rollback(String, RollbackTarget),
-    Folder(Folder),
+    Directory(Directory),
 }
 
 impl Target {
@@ -287,11 +287,11 @@ impl Target {
             Self::Document(name, files) => (Method::PUT, document_path(name), Some(json!(files))),
             Self::Removal(name) => (Method::DELETE, document_path(name), None),
             Self::Rollback(name, to) => (Method::POST, document_path(name) + "/rollback", Some(json!(to))),
-            Self::Folder(all) => (Method::POST, folder::PATH.into(), Some(json!(folder::expecting(all, after)))),
+            Self::Directory(all) => (Method::POST, directory::PATH.into(), Some(json!(directory::expecting(all, after)))),
         };
         let sent = admin.send_change((method, &(path + query)), after.map(precondition), body.as_ref(), context, terminal);
-        admin.received(if matches!(self, Self::Folder(_)) {
-            sent.map_err(folder::of_earlier_release)
+        admin.received(if matches!(self, Self::Directory(_)) {
+            sent.map_err(directory::of_earlier_release)
         } else {
             sent.map_err(CliError::from)
         }?)
@@ -307,7 +307,7 @@ fn precondition(draft: &ChangeReport) -> (HeaderName, String) {
 
 pub(super) fn diff(args: &DiffArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let is_same = match objects_in(&args.draft.file, context)? {
-        None if args.draft.is_folder(context) => folder::diff(args, context, terminal)?,
+        None if args.draft.is_directory(context) => directory::diff(args, context, terminal)?,
         Some(objects) => diff_objects(objects, args, context, terminal)?,
         None => diff_document(args, context, terminal)?,
     };
@@ -356,8 +356,8 @@ fn objects_in(file: &Path, context: &CliContext) -> Result<Option<Vec<Value>>, C
 }
 
 pub(super) fn apply(args: &ApplyArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    if args.draft.is_folder(context) {
-        return folder::apply(args, context, terminal);
+    if args.draft.is_directory(context) {
+        return directory::apply(args, context, terminal);
     }
     let (name, content) = args.draft.pack(context, terminal)?;
     let expected = args.expect.iter().map(|revision| (Arc::from(&*name), revision.clone())).collect();
@@ -403,10 +403,10 @@ pub(super) fn get(args: &GetArgs, context: &CliContext, terminal: &mut Terminal<
         writeln!(terminal.err, "this revision has removed the document")?;
     }
 
-    if let Some(folder) = &args.to {
+    if let Some(directory) = &args.to {
         for (path, bytes) in export::content_of(&document, &args.node.admin)?.files {
-            export::write_file(&folder.join(&*path), &bytes, context)?;
-            writeln!(terminal.out, "{}", folder.join(&*path).display())?;
+            export::write_file(&directory.join(&*path), &bytes, context)?;
+            writeln!(terminal.out, "{}", directory.join(&*path).display())?;
         }
         return Ok(Exit::Ok);
     }

@@ -6,7 +6,7 @@ use std::{collections::HashMap, io, path::Path};
 
 pub(super) const FILE: &str = "/etc/shoal/shoal.toml";
 pub(super) const VARIABLES_FILE: &str = "/etc/shoal/shoal.env";
-pub(super) const TOKEN_FOLDER: &str = "/run/shoal";
+pub(super) const TOKEN_DIRECTORY: &str = "/run/shoal";
 const STATE_DIR: &str = "/var/lib/shoal";
 
 /// The unit of the archive or of the operator, and that of the package. The first takes precedence.

@@ -219,7 +219,7 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
 fn export(config: Option<&PathBuf>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
     let here = ConfiguredNode::with_authority(config, context, terminal)?;
     let store = here.memory(context)?;
-    let keyring = store.keyring().ok_or_else(|| refused(format!("the node in {} has stored no keyring", here.folder.display())))?;
+    let keyring = store.keyring().ok_or_else(|| refused(format!("the node in {} has stored no keyring", here.directory.display())))?;
     let secret = if here.node.cluster.as_ref().is_some_and(|cluster| cluster.authority.is_some()) {
         let authority = valid_authorities(store.region_authority(&here.node.region), keyring.lock_outs()).pop();
         RegionSecret {
@@ -310,10 +310,10 @@ fn open(at: &KeyringArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> 
     let here = ConfiguredNode::of(at.config.as_ref(), context, terminal)?;
     let memory = here.memory(context)?;
     let Some(keyring) = memory.keyring() else {
-        let message = format!("the node in {} has no keyring", here.folder.display());
+        let message = format!("the node in {} has no keyring", here.directory.display());
         return Err(CliError { help: Some("it gets one when it creates or joins a cluster".to_string()), ..refused(message) });
     };
-    Ok((KeyringStore::Memory(memory, here.folder), keyring))
+    Ok((KeyringStore::Memory(memory, here.directory), keyring))
 }
 
 fn text(file: &Path, context: &CliContext) -> Result<String, CliError> {

@@ -64,16 +64,16 @@ fn token_name(address: SocketAddr) -> String {
 }
 
 /// Whether this process writes its token where commands look for that of the installed node.
-pub(super) fn has_token_folder_of_unit(context: &CliContext) -> bool {
-    token_paths(DEFAULT_ADDRESS, context).next().is_some_and(|path| path.starts_with(installation::TOKEN_FOLDER))
+pub(super) fn has_token_directory_of_unit(context: &CliContext) -> bool {
+    token_paths(DEFAULT_ADDRESS, context).next().is_some_and(|path| path.starts_with(installation::TOKEN_DIRECTORY))
 }
 
 /// Returns the possible paths of the token file for an admin address, the preferred one first.
 fn token_paths(address: SocketAddr, context: &CliContext) -> impl Iterator<Item = PathBuf> {
     let name = token_name(address);
-    config::TOKEN_FOLDERS.into_iter().filter_map(move |(variable, folder)| {
+    config::TOKEN_DIRECTORIES.into_iter().filter_map(move |(variable, directory)| {
         let base = Path::new(context.environment.get(variable)?);
-        base.is_absolute().then(|| base.join(folder).join(&name))
+        base.is_absolute().then(|| base.join(directory).join(&name))
     })
 }
 
@@ -85,7 +85,7 @@ fn token_files(address: &HostAddress, context: &CliContext) -> Vec<PathBuf> {
         Err(_) => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
     };
     let addresses = ips.into_iter().map(|ip| SocketAddr::new(ip, address.port));
-    addresses.flat_map(|it| token_paths(it, context).chain([Path::new(installation::TOKEN_FOLDER).join(token_name(it))])).collect()
+    addresses.flat_map(|it| token_paths(it, context).chain([Path::new(installation::TOKEN_DIRECTORY).join(token_name(it))])).collect()
 }
 
 /// Reads the admin token that a local node has left for this address.

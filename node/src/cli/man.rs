@@ -17,12 +17,12 @@ pub(super) fn man(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>
     let mut command = Cli::command();
     // Gives subcommands their full names, such as `shoal keys create`.
     command.build();
-    let Some(folder) = &args.output else {
+    let Some(directory) = &args.output else {
         terminal.out.write_all(&page(command)?.1)?;
         return Ok(Exit::Ok);
     };
     for (name, text) in pages(command)? {
-        let file = folder.join(name);
+        let file = directory.join(name);
         context.world.disk().replace(&file, &text).map_err(|failure| CliError {
             exit: Exit::Failed,
             code: error::OUTPUT,

@@ -176,7 +176,7 @@ fn target(route: &Route) -> String {
             }
         };
     }
-    let files = route.files.as_ref().map(|files| format!("files {}", files.folder.display()));
+    let files = route.files.as_ref().map(|files| format!("files {}", files.directory.display()));
     let action = match &route.action {
         RouteAction::Forward(_) => sides,
         RouteAction::Redirect(redirect) => format!("redirect {}", redirect.status),

@@ -62,8 +62,8 @@ fn start(
     if let Some(warning) = insecure_dev_warning(args, &gateway) {
         writeln!(terminal.err, "warning: --insecure-dev: {warning}")?;
     }
-    if let Some(folder) = &gateway.node.state_dir {
-        context.world.disk().keep_owner_of(folder);
+    if let Some(directory) = &gateway.node.state_dir {
+        context.world.disk().keep_owner_of(directory);
     }
     let given = StartOptions {
         insecure_dev: args.insecure_dev,
@@ -105,12 +105,12 @@ fn from_saved_state(
     context: &CliContext,
     terminal: &mut Terminal<'_>,
 ) -> Result<(ConfigFiles, GatewayConfig), CliError> {
-    let Some(folder) = &args.state_dir else { return Err(failure) };
-    context.world.disk().keep_owner_of(folder);
-    context.key_vault.use_copies_in(folder);
-    let Some((main, loaded)) = load_saved_configuration(&context.world.disk(), folder, &context.environment) else {
-        match ::cluster::store::NodeStore::open_shared(context.world.disk(), Some(folder)) {
-            Ok(_) => writeln!(terminal.err, "there is no earlier configuration in {}", folder.display())?,
+    let Some(directory) = &args.state_dir else { return Err(failure) };
+    context.world.disk().keep_owner_of(directory);
+    context.key_vault.use_copies_in(directory);
+    let Some((main, loaded)) = load_saved_configuration(&context.world.disk(), directory, &context.environment) else {
+        match ::cluster::store::NodeStore::open_shared(context.world.disk(), Some(directory)) {
+            Ok(_) => writeln!(terminal.err, "there is no earlier configuration in {}", directory.display())?,
             Err(error) => writeln!(terminal.err, "no earlier configuration can be served: {error}")?,
         }
         return Err(failure);
@@ -118,7 +118,7 @@ fn from_saved_state(
     let path = args.config.clone().unwrap_or(main);
     let Some(gateway) = loaded.gateway else {
         loaded.problems.iter().try_for_each(|problem| write!(terminal.err, "{problem}"))?;
-        writeln!(terminal.err, "the earlier configuration in {} cannot be served either", folder.display())?;
+        writeln!(terminal.err, "the earlier configuration in {} cannot be served either", directory.display())?;
         return Err(failure);
     };
     write!(terminal.err, "{failure}")?;
@@ -126,7 +126,7 @@ fn from_saved_state(
         terminal.err,
         "falling back to the last good configuration ({}) from {} until {} has no errors",
         gateway.revision,
-        folder.display(),
+        directory.display(),
         path.display()
     )?;
     Ok((context.files(&path), gateway))

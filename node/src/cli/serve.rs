@@ -8,7 +8,7 @@ use super::{
     CliContext, CliError, Exit, Terminal,
     banner::StartupBanner,
     count, error,
-    local_node::{TokenFile, has_token_folder_of_unit, remove_old_tokens},
+    local_node::{TokenFile, has_token_directory_of_unit, remove_old_tokens},
     signals::{Signals, setup_failed},
     systemd,
 };
@@ -59,7 +59,7 @@ pub(super) fn serve(
         }
         // The unit's directory is in memory, so it may also have a configured token.
         let token = running.admin_token().reveal().to_string();
-        let token_address = if banner.token.is_some() || has_token_folder_of_unit(context) { running.admin_address() } else { None };
+        let token_address = if banner.token.is_some() || has_token_directory_of_unit(context) { running.admin_address() } else { None };
         let token_file = token_address.map(|address| TokenFile::write(address, &token, context));
         if matches!(token_file, Some(Ok(_))) && systemd::writes_to_journal(context) {
             banner.token = None;

@@ -5,8 +5,8 @@ use data_plane::world::threads::Threads;
 
 /// Runs a command with a new folder that has `text` as its `shoal.toml`. `FILE` in the arguments stands for its path.
 fn perform(arguments: &str, content: &str) -> (Exit, String, String) {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join(FILE);
+    let directory = tempfile::tempdir().expect("a folder");
+    let file = directory.path().join(FILE);
     RealWorld::new().disk().replace(&file, content.as_bytes()).expect("a file that can be written");
     let file = file.display().to_string();
     let arguments = ["shoal"].into_iter().chain(arguments.split_whitespace());
@@ -278,9 +278,9 @@ fn shells_and_man_get_the_texts_of_the_help() {
     check("man", "", Exit::Ok, ".ie");
     check("man --output FILE", "", Exit::Failed, "shoal: E6009 FILE/shoal-run.1 cannot be written");
 
-    let folder = tempfile::tempdir().expect("a folder");
-    check(&format!("man --output {}", folder.path().display()), "", Exit::Ok, "");
-    let page = RealWorld::new().disk().read(&folder.path().join("shoal-keys-create.1")).expect("a page for each command");
+    let directory = tempfile::tempdir().expect("a folder");
+    check(&format!("man --output {}", directory.path().display()), "", Exit::Ok, "");
+    let page = RealWorld::new().disk().read(&directory.path().join("shoal-keys-create.1")).expect("a page for each command");
     assert!(String::from_utf8(page).expect("text").contains("fBshoal keys create"));
 }
 
@@ -306,14 +306,14 @@ fn a_file_can_be_checked_without_its_secrets() {
 
 #[test]
 fn a_certificate_that_expires_soon_is_a_warning() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let key = rcgen::KeyPair::generate().expect("a key");
     let mut terms = rcgen::CertificateParams::new(vec!["shop.test".to_string()]).expect("a name");
     for (days, expected) in [(3, 1), (30, 0)] {
         terms.not_after = (RealWorld::new().wall_time() + Duration::from_secs(days * 86_400 + 3_600)).into();
         let certificate = terms.self_signed(&key).expect("a certificate");
-        let cert = folder.path().join("a.pem");
-        let private = folder.path().join("a.key");
+        let cert = directory.path().join("a.pem");
+        let private = directory.path().join("a.key");
         RealWorld::new().disk().replace(&cert, certificate.pem().as_bytes()).expect("a file");
         RealWorld::new().disk().replace(&private, key.serialize_pem().as_bytes()).expect("a file");
         let text = format!("[listen.tls]\nbind = \"127.0.0.1:8443\"\ntls = {{ cert = {cert:?}, key = {private:?} }}\n{GOOD}");
@@ -325,10 +325,10 @@ fn a_certificate_that_expires_soon_is_a_warning() {
 
 #[test]
 fn health_works_with_tls_on_the_admin_listener() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let certified = rcgen::generate_simple_self_signed(vec!["admin.shop.test".to_string()]).expect("a certificate");
-    let cert = folder.path().join("a.pem");
-    let private = folder.path().join("a.key");
+    let cert = directory.path().join("a.pem");
+    let private = directory.path().join("a.key");
     RealWorld::new().disk().replace(&cert, certified.cert.pem().as_bytes()).expect("a file");
     RealWorld::new().disk().replace(&private, certified.signing_key.serialize_pem().as_bytes()).expect("a file");
     let text = format!(

@@ -244,8 +244,8 @@ impl Documents {
     pub(super) fn text_diff(&self, before: &Contents, request: &ChangeRequest) -> Option<String> {
         let of_document = |(name, edit): (&Arc<str>, &super::DocumentEdit)| {
             let before = before.get(name).and_then(|content| self.library.content(*content));
-            let folder = if request.named.is_none() || request.edits.len() > 1 { format!("{name}/") } else { String::new() };
-            content_diff(before.as_ref(), edit.content.as_ref(), &folder, ["served", "draft"])
+            let directory = if request.named.is_none() || request.edits.len() > 1 { format!("{name}/") } else { String::new() };
+            content_diff(before.as_ref(), edit.content.as_ref(), &directory, ["served", "draft"])
         };
         let mut text = String::new();
         let mut edits = request.edits.iter();
@@ -268,8 +268,8 @@ impl Documents {
     }
 }
 
-/// Returns a unified diff of two contents of a document. In the headings, `folder` precedes each path, and `sides` labels the two.
-fn content_diff(before: Option<&Arc<DocumentContent>>, after: Option<&Arc<DocumentContent>>, folder: &str, sides: [&str; 2]) -> String {
+/// Returns a unified diff of two contents of a document. In the headings, `directory` precedes each path, and `sides` labels the two.
+fn content_diff(before: Option<&Arc<DocumentContent>>, after: Option<&Arc<DocumentContent>>, directory: &str, sides: [&str; 2]) -> String {
     // A main file that was only renamed is compared with its predecessor.
     let files = |content: Option<&Arc<DocumentContent>>| -> BTreeMap<_, _> {
         let files = content.into_iter().flat_map(|content| content.files.iter().map(|(path, bytes)| (*path != content.main, path, bytes)));
@@ -284,7 +284,7 @@ fn content_diff(before: Option<&Arc<DocumentContent>>, after: Option<&Arc<Docume
             return None;
         }
         let (path, _) = after.get(key).or(before.get(key))?;
-        Some(file_diff(&format!("{folder}{path}"), old, new, sides))
+        Some(file_diff(&format!("{directory}{path}"), old, new, sides))
     };
     keys.into_iter().filter_map(one).collect()
 }

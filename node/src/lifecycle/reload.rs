@@ -114,7 +114,7 @@ impl ConfigFiles {
         let mut loaded = self.load_offloaded(world).await;
         for _ in 0..REREADS_MAX {
             // This includes files that are referred to for the first time, which may still be incomplete.
-            let read = [watched, &loaded.files, &loaded.folders].concat();
+            let read = [watched, &loaded.files, &loaded.directories].concat();
             let after = stamps(world, &read).await;
             if after == before {
                 break;
@@ -128,7 +128,7 @@ impl ConfigFiles {
     /// Applies a configuration if it has no errors. Also returns the files to watch from now on.
     async fn apply(running: &RunningNode, loaded: LoadResult, allow_empty: bool) -> (ReloadOutcome, Vec<PathBuf>) {
         // The folders of `include` patterns are watched for new files.
-        let files = [&loaded.files[..], &loaded.folders].concat();
+        let files = [&loaded.files[..], &loaded.directories].concat();
         let Some(gateway) = loaded.gateway else {
             running.count_rejected_revision();
             return (ReloadOutcome::Rejected { problems: loaded.problems, error: None }, watched(running, files));
@@ -375,8 +375,8 @@ impl ConfigSource for DiskSource {
         self.disk.real_path(path)
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        self.disk.list(folder)
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        self.disk.list(directory)
     }
 
     fn env(&self, name: &str) -> Option<String> {
@@ -396,8 +396,8 @@ impl ConfigSource for SourceWithoutSecrets {
         self.0.real_path(path)
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        self.0.list(folder)
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        self.0.list(directory)
     }
 
     fn env(&self, name: &str) -> Option<String> {

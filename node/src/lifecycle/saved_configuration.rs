@@ -63,10 +63,10 @@ pub(crate) async fn save(world: &dyn World, store: Option<&Arc<NodeStore>>, gate
 /// Returns what the node with this `state_dir` served last, and the file from which it was read. `None` if nothing is saved.
 pub fn load_saved_configuration(
     disk: &Arc<dyn Disk>,
-    folder: &Path,
+    directory: &Path,
     environment: &Arc<HashMap<String, String>>,
 ) -> Option<(PathBuf, LoadResult)> {
-    let store = NodeStore::open_shared(disk.clone(), Some(folder)).ok()?;
+    let store = NodeStore::open_shared(disk.clone(), Some(directory)).ok()?;
     let saved = SavedConfiguration::read(&store)?;
     Some((saved.main.clone(), saved.load(disk.clone(), environment.clone())))
 }
@@ -104,8 +104,8 @@ impl ConfigSource for SavedSource {
         self.disk.real_path(path)
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        Ok(self.saved.texts.keys().filter(|path| path.parent() == Some(folder)).cloned().collect())
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        Ok(self.saved.texts.keys().filter(|path| path.parent() == Some(directory)).cloned().collect())
     }
 
     fn env(&self, name: &str) -> Option<String> {
@@ -119,17 +119,18 @@ mod tests {
 
     #[test]
     fn a_saved_configuration_is_read_when_its_files_are_broken() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a folder");
         let world = data_plane::world::RealWorld::new();
-        let write = |name: &str, text: &str| world.disk().replace(&folder.path().join(name), text.as_bytes()).expect("the disk takes it");
+        let write =
+            |name: &str, text: &str| world.disk().replace(&directory.path().join(name), text.as_bytes()).expect("the disk takes it");
         write(
             "shoal.toml",
             "include = [\"routes.d/*.toml\"]\n[listen.main]\nbind = \"127.0.0.1:0\"\n[admin]\ntoken = { file = \"token\" }\n",
         );
-        std::fs::create_dir(folder.path().join("routes.d")).expect("a folder");
+        std::fs::create_dir(directory.path().join("routes.d")).expect("a folder");
         write("routes.d/a.toml", "[[route]]\nmatch = \"/a\"\nrespond = { status = 204 }\n");
         write("token", "0123456789abcdef0123456789abcdef");
-        let files = crate::lifecycle::reload::ConfigFiles { path: folder.path().join("shoal.toml"), environment: Arc::default() };
+        let files = crate::lifecycle::reload::ConfigFiles { path: directory.path().join("shoal.toml"), environment: Arc::default() };
         let gateway = files.load(&world).gateway.expect("it is good");
         let saved = SavedConfiguration::from_gateway(&gateway).expect("it was read from files");
         assert!(!String::from_utf8_lossy(&saved.to_json()).contains("0123456789abcdef"), "secrets are not saved");
@@ -141,7 +142,7 @@ mod tests {
         let again = saved.clone().load(world.disk(), Arc::default()).gateway.expect("it was good");
         assert_eq!((again.revision, again.routes.len()), (gateway.revision, 1));
 
-        std::fs::remove_file(folder.path().join("token")).expect("it is there");
+        std::fs::remove_file(directory.path().join("token")).expect("it is there");
         assert!(saved.load(world.disk(), Arc::default()).gateway.is_none(), "what it refers to has to be there");
     }
 }

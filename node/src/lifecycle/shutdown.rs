@@ -87,9 +87,9 @@ impl RunningNode {
         };
         let end_of_run = async {
             node.documents.stop().await;
-            if let Some(folder) = &node.state_dir {
+            if let Some(directory) = &node.state_dir {
                 // If this fails, only the last bans are lost.
-                let _ = node.requests.bans.save(&*node.world, folder).await;
+                let _ = node.requests.bans.save(&*node.world, directory).await;
             }
             if let Some(store) = node.node_store.clone() {
                 // If this fails, the next start reports an unclean end.

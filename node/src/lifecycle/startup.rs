@@ -166,8 +166,8 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     let console = Console::new(world.clone(), &gateway.node.name, &gateway.node.region, gateway.admin.tls.is_some(), options.demo);
     let backend = Arc::new(NodeBackend::new(node.clone(), console));
     restore_quotas(&node, &rollout.snapshot).await;
-    if let Some(folder) = &node.state_dir {
-        node.requests.bans.restore(&*world, folder).await;
+    if let Some(directory) = &node.state_dir {
+        node.requests.bans.restore(&*world, directory).await;
     }
     record_run(&node, &gateway.node.name).await;
     if node.objects.is_some() {
@@ -213,8 +213,8 @@ async fn open_node_store(world: &Arc<dyn World>, gateway: &GatewayConfig) -> Res
         return Ok(None);
     }
     let disk = world.disk();
-    let folder = gateway.node.state_dir.clone();
-    let opened = offload(&**world, move || NodeStore::open(disk, folder.as_deref())).await;
+    let directory = gateway.node.state_dir.clone();
+    let opened = offload(&**world, move || NodeStore::open(disk, directory.as_deref())).await;
     let store = opened.map_err(StartError::Memory)?;
     require_readable(store.trouble(), gateway)?;
     Ok(Some(Arc::new(store)))

@@ -37,8 +37,8 @@ struct Progress {
 }
 
 impl SavedCopy {
-    pub(super) fn new(world: Arc<dyn World>, folder: Option<&Path>) -> Self {
-        Self { world, path: folder.map(|folder| folder.join(FILE)), progress: Mutex::default(), has_next: Notify::new() }
+    pub(super) fn new(world: Arc<dyn World>, directory: Option<&Path>) -> Self {
+        Self { world, path: directory.map(|directory| directory.join(FILE)), progress: Mutex::default(), has_next: Notify::new() }
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {

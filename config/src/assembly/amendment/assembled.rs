@@ -16,7 +16,7 @@ const ROUTES: usize = 2;
 pub(super) struct Assembled {
     pub(super) gateway: GatewayConfig,
     pub(super) problems: Vec<ConfigProblem>,
-    pub(super) folders: Vec<PathBuf>,
+    pub(super) directories: Vec<PathBuf>,
     pub(super) node_values: NodeValues,
     /// For each configuration document, in order: its dependencies, its hash, and where its services, limits and routes are in the
     /// configuration's lists.
@@ -38,7 +38,7 @@ struct Entry {
 impl Assembled {
     /// Indexes a configuration by document. Must be called right after its assembly. Returns `None` if it has errors.
     pub(super) fn of(outcome: &Outcome, cache: &DocumentCache) -> Option<Self> {
-        let LoadResult { gateway, problems, folders, .. } = &outcome.loaded;
+        let LoadResult { gateway, problems, directories, .. } = &outcome.loaded;
         let gateway = gateway.clone()?;
         let entry = |document: &Document| {
             let checked = cache.last_used(&document.name)?;
@@ -52,7 +52,7 @@ impl Assembled {
         Some(Self {
             gateway,
             problems: problems.clone(),
-            folders: folders.clone(),
+            directories: directories.clone(),
             node_values: outcome.with_node_values.clone(),
             entries,
             hashes,
@@ -61,8 +61,12 @@ impl Assembled {
 
     pub(super) fn result(&self) -> (LoadResult, NodeValues) {
         let files = self.gateway.files.clone();
-        let loaded =
-            LoadResult { gateway: Some(self.gateway.clone()), problems: self.problems.clone(), files, folders: self.folders.clone() };
+        let loaded = LoadResult {
+            gateway: Some(self.gateway.clone()),
+            problems: self.problems.clone(),
+            files,
+            directories: self.directories.clone(),
+        };
         (loaded, self.node_values.clone())
     }
 

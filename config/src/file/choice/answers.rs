@@ -1,7 +1,7 @@
 //! The keys `files`, `errors`, `response.links` and `response.cookies` of a route.
 
 use crate::{
-    CookieFlags, ErrorPage, ErrorPages, ErrorSelector, FileFolder, LinkRewrite, content_type_of,
+    CookieFlags, ErrorPage, ErrorPages, ErrorSelector, FileDirectory, LinkRewrite, content_type_of,
     file::{
         reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
         section::section,
@@ -109,10 +109,10 @@ section! {
     FilesTable {
         /// Directory on each node from which static files are served. A relative path is resolved against the directory of this file or, in
         /// a document, of the node's own configuration file.
-        folder: ServedFolder = required,
+        folder: ServedDirectory = required,
         /// Name of the index file that is served for a directory; `""` turns this off. Directory listings are never served.
         index: SharedStr = "index.html",
-        /// File in `folder` that is served when the requested file does not exist, such as `index.html` for a single-page application.
+        /// File in `directory` that is served when the requested file does not exist, such as `index.html` for a single-page application.
         fallback: SharedStr,
         /// Which requests for missing files get the `fallback` file. `pages`: paths with the file extension of a script, image or similar
         /// asset get 404 instead. `all`: they get the fallback too.
@@ -131,9 +131,9 @@ section! {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct ServedFolder(PathBuf);
+pub(crate) struct ServedDirectory(PathBuf);
 
-impl ConfigValue for ServedFolder {
+impl ConfigValue for ServedDirectory {
     fn schema() -> ValueSchema {
         ValueSchema::text("a path", "/var/www/shop")
     }
@@ -159,17 +159,17 @@ impl ConfigValue for ServedFolder {
 
 /// The value of a route's `files` key: the directory of static files, or a table of settings.
 #[derive(Clone, Debug)]
-pub(crate) struct FilesChoice(pub(crate) Arc<FileFolder>);
+pub(crate) struct FilesChoice(pub(crate) Arc<FileDirectory>);
 
 impl ConfigValue for FilesChoice {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![ServedFolder::schema(), FilesTable::schema()])
+        ValueSchema::Any(vec![ServedDirectory::schema(), FilesTable::schema()])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let files = match node.value {
             DeValue::String(_) => {
-                FileFolder { folder: ServedFolder::read(node, r)?.0, index: Some("index.html".into()), ..FileFolder::default() }
+                FileDirectory { directory: ServedDirectory::read(node, r)?.0, index: Some("index.html".into()), ..FileDirectory::default() }
             }
             DeValue::Table(_) => {
                 let table = FilesTable::read(node, r)?;
@@ -184,8 +184,8 @@ impl ConfigValue for FilesChoice {
                 let fallback_for_all = table.fallback_for.0;
                 let precompressed = table.precompressed.value;
                 let refuses_other_methods = table.other_methods.0;
-                FileFolder {
-                    folder: table.folder?.value.0,
+                FileDirectory {
+                    directory: table.folder?.value.0,
                     index,
                     fallback,
                     fallback_for_all,

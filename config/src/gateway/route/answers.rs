@@ -7,11 +7,12 @@ use std::{path::PathBuf, sync::Arc};
 
 /// A directory whose files a route serves.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
-pub struct FileFolder {
-    pub folder: PathBuf,
+pub struct FileDirectory {
+    #[serde(rename = "folder")]
+    pub directory: PathBuf,
     /// The name of the index file that is served for a directory.
     pub index: Option<Arc<str>>,
-    /// The static file that is served when the requested file does not exist, relative to `folder`.
+    /// The static file that is served when the requested file does not exist, relative to `directory`.
     pub fallback: Option<Arc<str>>,
     /// Whether every request for a missing file gets `fallback`, and not only those for pages. This and the following fields are serialized
     /// only if set, so that nodes of earlier versions compute the same revision.

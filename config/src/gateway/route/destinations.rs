@@ -3,7 +3,7 @@
 //! Only this module makes a [`Destination`], and a node sends only to what it has built from one. A processor's service is listed by the
 //! processor's own route, and a queue's by the route that fills it and by the route of its deliveries.
 
-use crate::{FileFolder, Route, RouteAction, ServiceConfig, ServiceName};
+use crate::{FileDirectory, Route, RouteAction, ServiceConfig, ServiceName};
 use std::sync::Arc;
 
 /// How a route reaches a service.
@@ -113,7 +113,9 @@ impl Route {
         let is_reached = |own: &Arc<ServiceConfig>| {
             others.iter().any(|to| to.gets_request() && (*to.name == own.name || to.service.is_some_and(|other| overlap(own, other))))
         };
-        let is_nested = |(a, b): (&Arc<FileFolder>, &Arc<FileFolder>)| a.folder.starts_with(&b.folder) || b.folder.starts_with(&a.folder);
+        let is_nested = |(a, b): (&Arc<FileDirectory>, &Arc<FileDirectory>)| {
+            a.directory.starts_with(&b.directory) || b.directory.starts_with(&a.directory)
+        };
         self.files.as_ref().zip(other.files.as_ref()).is_some_and(is_nested)
             || self.destinations().into_iter().filter_map(Destination::answering).any(is_reached)
     }

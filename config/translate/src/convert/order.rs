@@ -53,7 +53,7 @@ enum Reach {
     /// Every path that begins with the given one, written `PATH*`.
     Begins,
     /// A directory and all paths below it, written `PATH**` with a path that ends in a slash.
-    Folder,
+    Directory,
 }
 
 /// One entry of a generated route's `match`: a host, a path pattern and methods.
@@ -75,7 +75,7 @@ impl<'a> Place<'a> {
 
     /// Returns the shortest path that this entry matches: `/a/**` also matches `/a`.
     fn shortest_path(&self) -> &str {
-        if self.reach == Reach::Folder { self.path.strip_suffix('/').unwrap_or(&self.path) } else { &self.path }
+        if self.reach == Reach::Directory { self.path.strip_suffix('/').unwrap_or(&self.path) } else { &self.path }
     }
 
     /// Returns the match for the requests that both entries match, if there are any.
@@ -85,7 +85,7 @@ impl<'a> Place<'a> {
         let has_path = |wide: &Self, narrow: &Self| match wide.reach {
             Reach::Exact => narrow.reach == Reach::Exact && narrow.path == wide.path,
             Reach::Begins => narrow.shortest_path().starts_with(&wide.path),
-            Reach::Folder => narrow.path.starts_with(&wide.path) || narrow.reach == Reach::Exact && narrow.path == wide.shortest_path(),
+            Reach::Directory => narrow.path.starts_with(&wide.path) || narrow.reach == Reach::Exact && narrow.path == wide.shortest_path(),
         };
         let both = [(self, other), (other, self)];
         let (_, by_path) = both.iter().find(|(wide, narrow)| has_path(wide, narrow))?;
@@ -191,12 +191,12 @@ fn place<'a>(rule: &'a Rule, is_taken: impl Fn(&str) -> bool, taken_methods: &[&
     let start = rule.paths.start();
     let (path, reach) = match &rule.paths {
         _ if !is_plain(start) => {
-            let folders = start.match_indices('/').map(|(at, _)| &start[..=at]);
-            (folders.take_while(|folder| is_plain(folder)).last().unwrap_or("/").into(), Reach::Folder)
+            let directories = start.match_indices('/').map(|(at, _)| &start[..=at]);
+            (directories.take_while(|directory| is_plain(directory)).last().unwrap_or("/").into(), Reach::Directory)
         }
         Paths::Exact(_) => (start.into(), Reach::Exact),
-        Paths::Folder(_) => (format!("{start}/"), Reach::Folder),
-        _ if start == "/" || start.strip_suffix('/').is_some_and(is_taken) => (start.into(), Reach::Folder),
+        Paths::Directory(_) => (format!("{start}/"), Reach::Directory),
+        _ if start == "/" || start.strip_suffix('/').is_some_and(is_taken) => (start.into(), Reach::Directory),
         _ => (start.to_string(), Reach::Begins),
     };
     let hosts: Vec<&str> = if rule.hosts.is_empty() { vec![""] } else { rule.hosts.iter().map(String::as_str).collect() };
@@ -328,8 +328,8 @@ fn tables(placed: &[Placed<'_>], hosts: &[String]) -> Vec<Table> {
                 (Reach::Exact, _) => "",
                 (Reach::Begins, false) => "*",
                 (Reach::Begins, true) => "{rest=*}",
-                (Reach::Folder, false) => "**",
-                (Reach::Folder, true) => "{rest=**}",
+                (Reach::Directory, false) => "**",
+                (Reach::Directory, true) => "{rest=**}",
             };
             let own = [place.host.to_string()];
             for host in if place.host.is_empty() { hosts } else { &own } {

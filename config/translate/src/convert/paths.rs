@@ -12,7 +12,7 @@ pub(super) const ENCODED: &str = " \"<>[]^`{|}%?#";
 pub(crate) enum Paths {
     Exact(String),
     /// A path, stored without a trailing slash, and all paths below it. The part after it is the capture `rest`.
-    Folder(String),
+    Directory(String),
     /// All paths that begin with this string. What follows it is the capture `rest`.
     Prefix(String),
     /// The paths that begin with `start` and match `regex` as a whole. If `start` cannot be written literally in a route's `match`, `regex`
@@ -30,7 +30,7 @@ impl Paths {
 
     pub(super) fn start(&self) -> &str {
         match self {
-            Self::Exact(start) | Self::Folder(start) | Self::Prefix(start) | Self::Regex { start, .. } => start,
+            Self::Exact(start) | Self::Directory(start) | Self::Prefix(start) | Self::Regex { start, .. } => start,
         }
     }
 
@@ -43,7 +43,7 @@ impl Paths {
     pub(super) fn regex(&self) -> String {
         match self {
             Self::Exact(path) => format!("/(?<rest>{})", escape(path.get(1..).unwrap_or_default())),
-            Self::Folder(path) => format!("{}(?<rest>(?:/.*)?)", escape(path)),
+            Self::Directory(path) => format!("{}(?<rest>(?:/.*)?)", escape(path)),
             Self::Prefix(start) => format!("{}(?<rest>.*)", escape(start)),
             Self::Regex { regex, .. } => regex.clone(),
         }
@@ -65,7 +65,7 @@ impl Paths {
             (_, None) => false,
             (_, Some("")) => true,
             (Self::Exact(_), _) => false,
-            (Self::Folder(_), Some(rest)) => rest.starts_with('/'),
+            (Self::Directory(_), Some(rest)) => rest.starts_with('/'),
             _ => true,
         }
     }
@@ -73,12 +73,13 @@ impl Paths {
     /// Returns the route keys that replace the prefix of these paths with `new`.
     pub(super) fn replace_start(&self, new: &str) -> Keys {
         let old = self.start();
-        let stripped = if new.starts_with('/') || matches!(self, Self::Folder(_)) && new.is_empty() { old.strip_suffix(new) } else { None };
+        let stripped =
+            if new.starts_with('/') || matches!(self, Self::Directory(_)) && new.is_empty() { old.strip_suffix(new) } else { None };
         match (self, stripped) {
             _ if old == new => Keys::new(),
             (Self::Exact(_), _) => vec![("request.path", json!(with_slash(new)))],
             (_, Some(prefix)) if is_plain(prefix) => vec![("request.strip_prefix", json!(prefix))],
-            (Self::Folder(_), _) => vec![("request.path", json!(format!("{new}/{{rest}}")))],
+            (Self::Directory(_), _) => vec![("request.path", json!(format!("{new}/{{rest}}")))],
             _ => vec![("request.path", json!(format!("{}{{rest}}", with_slash(new))))],
         }
     }

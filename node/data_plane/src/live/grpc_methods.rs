@@ -140,8 +140,8 @@ mod tests {
 
     #[test]
     fn a_document_imports_only_the_nodes_files_that_are_allowed() {
-        let (folder, disk) = (tempfile::tempdir().expect("a folder"), RealWorld::new().disk());
-        let at = |name: &str| folder.path().join(name);
+        let (directory, disk) = (tempfile::tempdir().expect("a folder"), RealWorld::new().disk());
+        let at = |name: &str| directory.path().join(name);
         let own = "[node]\nstate_dir = 'state'\n[config]\nsource = 'cluster'\n[[config.allow]]\nfiles = 'open'";
         std::fs::create_dir(at("open")).expect("a folder");
         for (name, text) in [("shoal.toml", own), ("open/b.proto", "syntax = 'proto3'; message B {}"), ("secret", "hunter2")] {

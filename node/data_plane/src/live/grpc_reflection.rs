@@ -76,7 +76,7 @@ impl ReflectedMethods {
 
     /// Starts with the reflected gRPC definitions that an earlier run has saved, if any. Blocks on that file.
     pub(crate) fn prepare(settings: &GrpcTranscoding, service: &ServiceName, state_dir: Option<&Path>, read: ReadFile<'_>) -> Self {
-        let file = state_dir.map(|folder| folder.join(format!("grpc-{service}.binpb")));
+        let file = state_dir.map(|directory| directory.join(format!("grpc-{service}.binpb")));
         let definitions = file.as_ref().and_then(|file| log::saved_copy(file, read(file))).unwrap_or_default();
         // A damaged file is replaced once the service answers.
         let transcoder = Transcoder::from_descriptor_set(settings, &definitions);

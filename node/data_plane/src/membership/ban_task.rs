@@ -38,7 +38,7 @@ pub struct BanTask {
 impl BanTask {
     pub async fn run(self) {
         match &self.state_dir {
-            Some(folder) => _ = tokio::join!(biased; self.spread(), self.bans.keep_saved(&*self.world, folder)),
+            Some(directory) => _ = tokio::join!(biased; self.spread(), self.bans.keep_saved(&*self.world, directory)),
             None => self.spread().await,
         }
     }

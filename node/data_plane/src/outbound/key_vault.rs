@@ -108,14 +108,14 @@ impl KeyVault {
         let mut asking = lock(&self.asking);
         let due = lock(&self.secrets).take_due(self.world.now());
         self.ask(&mut asking, &due);
-        let Some(folder) = asking.state_dir.clone() else { return lock(&self.secrets).mark_kept(self.world.now()) };
+        let Some(directory) = asking.state_dir.clone() else { return lock(&self.secrets).mark_kept(self.world.now()) };
         let Some(copies) = lock(&self.secrets).copies_to_keep(self.world.now()) else { return };
-        let error = kept_copies::write(&*self.world.disk(), &folder, copies).err().map(|error| error.to_string());
+        let error = kept_copies::write(&*self.world.disk(), &directory, copies).err().map(|error| error.to_string());
         match &error {
             None => lock(&self.secrets).mark_kept(self.world.now()),
             Some(error) if asking.write_error.is_none() => log::write_line(format_args!(
                 "key vault: the copies in {} cannot be written: {error}; the node could not start while the vault is down",
-                folder.display()
+                directory.display()
             )),
             Some(_) => {}
         }
@@ -157,13 +157,13 @@ impl KeyVault {
                 asking.client = Some(VaultClient::new(access, ProxySettings::from_environment(&self.environment)));
             }
         }
-        if let Some(folder) = asking.state_dir.as_deref()
+        if let Some(directory) = asking.state_dir.as_deref()
             && !asking.has_read_copies
         {
             asking.has_read_copies = true;
-            match kept_copies::read(&*self.world.disk(), folder) {
+            match kept_copies::read(&*self.world.disk(), directory) {
                 Ok(copies) => lock(&self.secrets).add_copies(copies, self.world.now()),
-                Err(error) => log::write_line(format_args!("key vault: the copies in {} cannot be read: {error}", folder.display())),
+                Err(error) => log::write_line(format_args!("key vault: the copies in {} cannot be read: {error}", directory.display())),
             }
         }
     }

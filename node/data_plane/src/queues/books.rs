@@ -13,7 +13,7 @@ use std::{
 };
 
 /// The directory of the queues' message counters. It is separate from that of the queues, so that the counters survive its loss.
-pub const FOLDER: &str = "queue-books";
+pub const DIRECTORY: &str = "queue-books";
 
 /// The size of a counters file: eight numbers and a CRC-32. That is less than a sector, so a write is never torn.
 const LENGTH: usize = 68;
@@ -45,13 +45,13 @@ pub(super) fn reconciled((books, before): Balance, found: [RecordCounts; 2]) -> 
     Books { taken, delivered: taken - undelivered, discarded: books.discarded, lost }
 }
 
-pub(super) fn folder_of(queues: &Path) -> PathBuf {
-    queues.with_file_name(FOLDER)
+pub(super) fn directory_of(queues: &Path) -> PathBuf {
+    queues.with_file_name(DIRECTORY)
 }
 
 impl BooksFile {
     pub(super) fn new(queues: &Path, name: &str) -> Self {
-        Self { path: folder_of(queues).join(name), file: None, written: Balance::default() }
+        Self { path: directory_of(queues).join(name), file: None, written: Balance::default() }
     }
 
     /// Reads a queue's message counters from disk. Returns `None` if there are none yet.

@@ -125,11 +125,11 @@ pub(crate) enum Progress {
 }
 
 impl QueueFiles {
-    pub(super) fn open(world: Arc<dyn World>, folder: &Path, name: &str) -> io::Result<Self> {
+    pub(super) fn open(world: Arc<dyn World>, directory: &Path, name: &str) -> io::Result<Self> {
         let disk = world.disk();
-        let path = |ending: &str| folder.join(format!("{name}.{ending}"));
+        let path = |ending: &str| directory.join(format!("{name}.{ending}"));
         let lock = disk.open(&path(LOCK))?;
-        let present = disk.list(folder)?;
+        let present = disk.list(directory)?;
         let mut recent = RecentIds::default();
         let remember = |file, mut message: &[u8]| {
             if let Some(envelope) = Envelope::read(&mut message) {
@@ -144,8 +144,8 @@ impl QueueFiles {
         states.is_synced = false;
         let owner = present.contains(&path(OWNER)).then(|| disk.read(&path(OWNER))).transpose()?;
         let mut trouble = [damage, more].concat();
-        let mut books_file = BooksFile::new(folder, name);
-        let cause = trouble.first().cloned().unwrap_or_else(|| format!("a file in {} was deleted or emptied", folder.display()));
+        let mut books_file = BooksFile::new(directory, name);
+        let cause = trouble.first().cloned().unwrap_or_else(|| format!("a file in {} was deleted or emptied", directory.display()));
         let before = books_file.read(&*disk).unwrap_or_else(|error| {
             trouble.push(format!("its message counts were reset, so it is unknown whether messages were lost: {error}"));
             None
@@ -154,7 +154,7 @@ impl QueueFiles {
         let lost = books.lost - before.unwrap_or_default().0.lost;
         Ok(Self {
             world,
-            stem: folder.join(name),
+            stem: directory.join(name),
             owner: owner.map(|name| String::from_utf8_lossy(&name).trim().into()),
             _lock: lock,
             is_paused: present.contains(&path(PAUSED)),
@@ -442,7 +442,7 @@ impl QueueFiles {
 
     fn set_mark(&self, ending: &str, before: bool, after: bool) -> io::Result<()> {
         match (before, after) {
-            (false, true) => cluster::replace_in_folder(&*self.world.disk(), &self.path(ending), b""),
+            (false, true) => cluster::replace_in_directory(&*self.world.disk(), &self.path(ending), b""),
             (true, false) => self.world.disk().remove(&self.path(ending)).or_else(cluster::unless_missing),
             _ => Ok(()),
         }

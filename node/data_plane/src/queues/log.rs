@@ -287,7 +287,7 @@ impl MessageLog {
         let number = self.last_number + 1;
         let marker = self.world.random_u64().to_le_bytes();
         // This also syncs the folder.
-        cluster::replace_in_folder(&*self.world.disk(), &self.path(number), &segment::file_head(marker))?;
+        cluster::replace_in_directory(&*self.world.disk(), &self.path(number), &segment::file_head(marker))?;
         self.files.insert(number, LogFile { marker, length: FILE_HEAD as u64, ..LogFile::default() });
         (self.last_number, self.growing, self.bytes) = (number, Some(number), self.bytes + FILE_HEAD as u64);
         Ok(number)

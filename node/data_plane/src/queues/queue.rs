@@ -47,7 +47,7 @@ pub struct Queue {
     world: Arc<dyn World>,
     telemetry: Arc<Telemetry>,
     /// The directory of the queue's files. `None` on a node that was started without a `state_dir`.
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     /// The queue's files. `None` until they have been opened.
     files: Arc<tokio::sync::Mutex<Option<QueueFiles>>>,
     pending: Mutex<Pending>,
@@ -146,14 +146,14 @@ impl QueueStatus {
 }
 
 impl Queue {
-    pub(super) fn new(name: Arc<str>, folder: Option<PathBuf>, world: Arc<dyn World>, telemetry: Arc<Telemetry>) -> Self {
+    pub(super) fn new(name: Arc<str>, directory: Option<PathBuf>, world: Arc<dyn World>, telemetry: Arc<Telemetry>) -> Self {
         let (files, pending, has_pending, changed, status, broker, states, jobs) = Default::default();
-        Self { name, world, telemetry, folder, files, pending, has_pending, changed, status, broker, states, jobs }
+        Self { name, world, telemetry, directory, files, pending, has_pending, changed, status, broker, states, jobs }
     }
 
     /// Whether the queue has a directory. A queue in a broker needs none, but uses it for its pause and the states of requests.
     pub fn has_files(&self) -> bool {
-        self.folder.is_some()
+        self.directory.is_some()
     }
 
     pub(crate) fn update_broker(&self, change: impl FnOnce(&mut BrokerStatus)) {
@@ -264,8 +264,8 @@ impl Queue {
         if let Some(files) = files {
             return Ok(files);
         }
-        let folder = self.folder.as_ref().ok_or_else(|| io::Error::other("`state_dir` takes effect at the next start"))?;
-        let files = files.insert(QueueFiles::open(self.world.clone(), folder, &self.name)?);
+        let directory = self.directory.as_ref().ok_or_else(|| io::Error::other("`state_dir` takes effect at the next start"))?;
+        let files = files.insert(QueueFiles::open(self.world.clone(), directory, &self.name)?);
         for record in std::mem::take(&mut files.restored) {
             self.states().restore(record);
         }

@@ -31,13 +31,13 @@ pub(super) fn message(id: u128, length: usize) -> Message {
     }
 }
 
-fn open(folder: &Path) -> std::io::Result<QueueFiles> {
-    QueueFiles::open(Arc::new(RealWorld::new()), &folder.join(FOLDER), "a.1")
+fn open(directory: &Path) -> std::io::Result<QueueFiles> {
+    QueueFiles::open(Arc::new(RealWorld::new()), &directory.join(DIRECTORY), "a.1")
 }
 
-fn waiting_file(folder: &Path, number: u64) -> PathBuf {
-    fs::create_dir_all(folder.join(FOLDER)).expect("a folder");
-    folder.join(format!("{FOLDER}/a.1.waiting.{number:010}"))
+fn waiting_file(directory: &Path, number: u64) -> PathBuf {
+    fs::create_dir_all(directory.join(DIRECTORY)).expect("a folder");
+    directory.join(format!("{DIRECTORY}/a.1.waiting.{number:010}"))
 }
 
 fn store(files: &mut QueueFiles, messages: impl IntoIterator<Item = Message>) -> Vec<Result<Stored, QueueRefusal>> {
@@ -68,28 +68,28 @@ fn a_file_of_format_1_is_read_and_one_of_a_later_format_is_left_alone() {
     let head = b"shoalq\x01\0markmark";
     let length = (encoded.len() as u32).to_le_bytes();
     let mut content = [&head[..], &checksum(head), b"markmark", &length, &checksum(&encoded), b"\0\x03", &encoded].concat();
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = waiting_file(folder.path(), 1);
+    let directory = tempfile::tempdir().expect("a folder");
+    let path = waiting_file(directory.path(), 1);
     fs::write(&path, &content).expect("a file");
-    let chunk = open(folder.path()).and_then(|mut files| files.read(Position::default())).expect("it is read");
+    let chunk = open(directory.path()).and_then(|mut files| files.read(Position::default())).expect("it is read");
     assert_eq!((chunk.records[0].attempts, &chunk.records[0].message[..]), (3, &encoded[..]));
 
     content[6] = 2;
     fs::write(&path, &content).expect("a file");
-    assert!(open(folder.path()).is_err_and(|error| error.to_string().contains("format 2")));
+    assert!(open(directory.path()).is_err_and(|error| error.to_string().contains("format 2")));
     assert_eq!(fs::read(&path).ok(), Some(content));
 }
 
 #[test]
 fn damage_costs_only_the_message_in_which_it_is() {
-    let folder = tempfile::tempdir().expect("a folder");
-    store(&mut open(folder.path()).expect("it opens"), (1..=3).map(|id| message(id, 5)));
-    let path = waiting_file(folder.path(), 1);
+    let directory = tempfile::tempdir().expect("a folder");
+    store(&mut open(directory.path()).expect("it opens"), (1..=3).map(|id| message(id, 5)));
+    let path = waiting_file(directory.path(), 1);
     let whole = fs::read(&path).expect("a file");
     let record = segment::RECORD_HEAD + message(1, 5).encode().len();
     let ids_with = |content: &[u8]| {
         fs::write(&path, content).expect("a file");
-        waiting(&mut open(folder.path()).expect("it opens")).into_iter().map(|(_, id)| id).collect::<Vec<_>>()
+        waiting(&mut open(directory.path()).expect("it opens")).into_iter().map(|(_, id)| id).collect::<Vec<_>>()
     };
     for offset in 0..record {
         let mut damaged = whole.clone();
@@ -109,8 +109,8 @@ fn damage_costs_only_the_message_in_which_it_is() {
 
 #[test]
 fn a_full_queue_has_room_again_once_its_messages_are_finished() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut files = open(folder.path()).expect("it opens");
+    let directory = tempfile::tempdir().expect("a folder");
+    let mut files = open(directory.path()).expect("it opens");
     let results = store(&mut files, (1..=4).map(|id| message(id, 300_000)));
     assert_eq!(results, [Ok(Stored::Now), Ok(Stored::Now), Ok(Stored::Now), Err(QueueRefusal::Full)]);
     let finished: Vec<_> = waiting(&mut files).into_iter().map(|(at, _)| (at, Progress::Finished)).collect();
@@ -121,8 +121,8 @@ fn a_full_queue_has_room_again_once_its_messages_are_finished() {
 
 #[test]
 fn a_few_messages_that_wait_for_a_retry_do_not_fill_the_queue_and_are_not_read_twice() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut files = open(folder.path()).expect("it opens");
+    let directory = tempfile::tempdir().expect("a folder");
+    let mut files = open(directory.path()).expect("it opens");
     let mut from = Position::default();
     let mut retried = Vec::new();
     for round in 0..60 {
@@ -143,16 +143,16 @@ fn a_few_messages_that_wait_for_a_retry_do_not_fill_the_queue_and_are_not_read_t
         files.record(&[(at, Progress::Finished)]);
     }
     drop(files);
-    fs::write(waiting_file(folder.path(), 9_999), "").expect("an empty file");
-    let left = waiting(&mut open(folder.path()).expect("it opens"));
+    fs::write(waiting_file(directory.path(), 9_999), "").expect("an empty file");
+    let left = waiting(&mut open(directory.path()).expect("it opens"));
     assert!(left.iter().map(|(_, id)| id).eq(retried.iter().map(|(_, id)| id)), "{left:?}");
 }
 
 #[test]
 fn a_key_counts_once_within_a_write_and_after_a_restart() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let other = Message { envelope: Envelope { fingerprint: NonZeroU32::new(9), ..message(1, 0).envelope }, ..message(1, 0) };
-    let mut files = open(folder.path()).expect("it opens");
+    let mut files = open(directory.path()).expect("it opens");
     assert_eq!(
         store(&mut files, [message(1, 0), message(1, 0), other]),
         [Ok(Stored::Now), Ok(Stored::Earlier(MessageId(1))), Err(QueueRefusal::IdTaken)]
@@ -160,13 +160,13 @@ fn a_key_counts_once_within_a_write_and_after_a_restart() {
     let at = waiting(&mut files)[0].0;
     files.record(&[(at, Progress::Finished)]);
     drop(files);
-    let mut files = open(folder.path()).expect("it opens");
+    let mut files = open(directory.path()).expect("it opens");
     assert_eq!((store(&mut files, [message(1, 0)]), files.waiting.counts.waiting), (vec![Ok(Stored::Earlier(MessageId(1)))], 0));
 }
 
 /// Three files with ten messages each, numbered from 1.
-fn three_files(folder: &Path) -> QueueFiles {
-    let mut files = open(folder).expect("it opens");
+fn three_files(directory: &Path) -> QueueFiles {
+    let mut files = open(directory).expect("it opens");
     for first in [1, 11, 21] {
         assert!(store(&mut files, (first..first + 10).map(|id| message(id, 7_000))).iter().all(Result::is_ok));
     }
@@ -198,13 +198,13 @@ fn the_books_have_each_accident_once_whether_the_node_runs_or_not() {
     ];
     for (number, (accident, losses)) in accidents.into_iter().enumerate() {
         for (is_stopped, lost) in [false, true].into_iter().zip(losses) {
-            let folder = tempfile::tempdir().expect("a folder");
-            let mut running = Some(three_files(folder.path()));
+            let directory = tempfile::tempdir().expect("a folder");
+            let mut running = Some(three_files(directory.path()));
             if is_stopped {
                 running = None;
             }
-            accident(&waiting_file(folder.path(), 2)).expect("it happens");
-            let mut files = running.unwrap_or_else(|| open(folder.path()).expect("it opens"));
+            accident(&waiting_file(directory.path(), 2)).expect("it happens");
+            let mut files = running.unwrap_or_else(|| open(directory.path()).expect("it opens"));
             files.upkeep().expect("it can be checked");
             let books = Books { taken: 30, delivered: deliver(&mut files), discarded: 0, lost };
             assert_eq!(
@@ -214,7 +214,7 @@ fn the_books_have_each_accident_once_whether_the_node_runs_or_not() {
             );
             assert_eq!(files.untold_loss.take().map(|(count, _)| count), Some(lost));
             drop(files);
-            let files = open(folder.path()).expect("it opens");
+            let files = open(directory.path()).expect("it opens");
             assert_eq!((files.books, files.untold_loss), (books, None), "after accident {number}, {is_stopped}");
         }
     }
@@ -222,10 +222,10 @@ fn the_books_have_each_accident_once_whether_the_node_runs_or_not() {
 
 #[test]
 fn what_delivery_has_in_memory_is_not_lost_with_its_file() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut files = three_files(folder.path());
+    let directory = tempfile::tempdir().expect("a folder");
+    let mut files = three_files(directory.path());
     let read = files.read(Position::default()).expect("it can be read").records;
-    fs::remove_file(waiting_file(folder.path(), 1)).expect("it is there");
+    fs::remove_file(waiting_file(directory.path(), 1)).expect("it is there");
     files.upkeep().expect("it can be checked");
     assert_eq!(files.read_one(read[0].at).ok(), Some(None));
     files.record(&[(read[0].at, Progress::Lost), (read[1].at, Progress::Finished), (read[1].at, Progress::Finished)]);
@@ -236,36 +236,36 @@ fn what_delivery_has_in_memory_is_not_lost_with_its_file() {
 #[test]
 fn nothing_is_confirmed_for_a_file_that_is_gone() {
     for accident in [|path| fs::remove_file(path), |path| fs::write(path, "")] {
-        let folder = tempfile::tempdir().expect("a folder");
-        let mut files = open(folder.path()).expect("it opens");
+        let directory = tempfile::tempdir().expect("a folder");
+        let mut files = open(directory.path()).expect("it opens");
         store(&mut files, [message(1, 5)]);
-        accident(waiting_file(folder.path(), 1)).expect("it happens");
+        accident(waiting_file(directory.path(), 1)).expect("it happens");
         assert_eq!(store(&mut files, [message(1, 5), message(2, 5)]), [Ok(Stored::Now); 2]);
         drop(files);
-        assert_eq!(waiting(&mut open(folder.path()).expect("it opens")).len(), 2);
+        assert_eq!(waiting(&mut open(directory.path()).expect("it opens")).len(), 2);
     }
 }
 
 #[test]
 fn delivered_messages_at_the_end_of_a_file_make_room_without_a_copy() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut files = three_files(folder.path());
+    let directory = tempfile::tempdir().expect("a folder");
+    let mut files = three_files(directory.path());
     let finished: Vec<_> = waiting(&mut files).into_iter().filter(|(_, id)| id % 10 != 2).map(|(at, _)| (at, Progress::Finished)).collect();
     files.record(&finished);
     for _ in 0..3 {
         files.waiting.give_up_an_end().expect("it can be read");
     }
     files.settle();
-    assert!((1..=3).all(|number| fs::metadata(waiting_file(folder.path(), number)).is_ok_and(|file| file.len() < 15_000)));
+    assert!((1..=3).all(|number| fs::metadata(waiting_file(directory.path(), number)).is_ok_and(|file| file.len() < 15_000)));
     drop(files);
-    let mut files = open(folder.path()).expect("it opens");
+    let mut files = open(directory.path()).expect("it opens");
     assert_eq!((waiting(&mut files).into_iter().map(|(_, id)| id).collect::<Vec<_>>(), files.books.lost), (vec![2, 12, 22], 0));
 }
 
 #[test]
 fn a_key_of_the_release_before_counts_for_the_same_request_only() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut files = open(folder.path()).expect("it opens");
+    let directory = tempfile::tempdir().expect("a folder");
+    let mut files = open(directory.path()).expect("it opens");
     store(&mut files, [message(1, 0)]);
     let again = |fingerprint| {
         let former = NonZeroU32::new(fingerprint).map(|fingerprint| FormerKey { id: MessageId(1), fingerprint });

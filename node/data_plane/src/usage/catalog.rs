@@ -59,9 +59,9 @@ fn begin_of([_, a, b, c, ..]: &[u8; 12]) -> u64 {
 }
 
 impl Catalog {
-    pub(super) fn new(folder: Option<&Path>) -> Self {
-        let files = GreatestValues::new(folder.map(|it| it.join("files.v1")));
-        let path = folder.map(|it| it.join(HISTORY_FILE));
+    pub(super) fn new(directory: Option<&Path>) -> Self {
+        let files = GreatestValues::new(directory.map(|it| it.join("files.v1")));
+        let path = directory.map(|it| it.join(HISTORY_FILE));
         Self { files, history: History::default(), path, saved: History::default() }
     }
 
@@ -92,7 +92,7 @@ impl Catalog {
         }
         if let Some(path) = &self.path
             && self.history != self.saved
-            && cluster::replace_in_folder(&*world.disk(), path, serde_json::json!(self.history).to_string().as_bytes()).is_ok()
+            && cluster::replace_in_directory(&*world.disk(), path, serde_json::json!(self.history).to_string().as_bytes()).is_ok()
         {
             self.saved = self.history.clone();
         }

@@ -52,7 +52,7 @@ impl GreatestValues {
             return;
         }
         let entries = encode(self.values.iter());
-        if cluster::replace_in_folder(&*world.disk(), path, &[&crc32fast::hash(&entries).to_le_bytes()[..], &entries].concat()).is_ok() {
+        if cluster::replace_in_directory(&*world.disk(), path, &[&crc32fast::hash(&entries).to_le_bytes()[..], &entries].concat()).is_ok() {
             self.saved_change = self.position.change;
         }
     }

@@ -39,7 +39,7 @@ const DROPPED_FILE: &str = "dropped";
 
 pub(super) struct UsageStore {
     disk: Arc<dyn Disk>,
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     is_opened: bool,
     /// Why the usage directory cannot be read.
     pub(super) unopened: Option<String>,
@@ -90,8 +90,8 @@ impl StoredFile {
 }
 
 impl UsageStore {
-    pub(super) fn new(disk: Arc<dyn Disk>, folder: Option<PathBuf>) -> Self {
-        Self { disk, folder, is_opened: false, unopened: None, files: BTreeMap::new(), dropped_before: [0; 3], rounds: 0, trouble: None }
+    pub(super) fn new(disk: Arc<dyn Disk>, directory: Option<PathBuf>) -> Self {
+        Self { disk, directory, is_opened: false, unopened: None, files: BTreeMap::new(), dropped_before: [0; 3], rounds: 0, trouble: None }
     }
 
     /// Finds the usage files from before the node's start. Returns `false` if it has done so before, or cannot yet.
@@ -99,7 +99,7 @@ impl UsageStore {
         if self.is_opened {
             return false;
         }
-        let listed = self.folder.as_ref().map_or(Ok(Vec::new()), |folder| self.disk.list(folder).or_else(cluster::unless_missing));
+        let listed = self.directory.as_ref().map_or(Ok(Vec::new()), |directory| self.disk.list(directory).or_else(cluster::unless_missing));
         let listed = listed.and_then(|paths| paths.iter().find_map(|path| self.denial(path)).map_or(Ok(paths), Err));
         (self.is_opened, self.unopened) = (listed.is_ok(), listed.as_ref().err().map(ToString::to_string));
         for path in listed.into_iter().flatten() {
@@ -153,7 +153,7 @@ impl UsageStore {
     }
 
     fn path(&self, name: &FileName) -> io::Result<PathBuf> {
-        Ok(self.folder.as_ref().ok_or(io::ErrorKind::Unsupported)?.join(name.to_string()))
+        Ok(self.directory.as_ref().ok_or(io::ErrorKind::Unsupported)?.join(name.to_string()))
     }
 
     /// Appends whole versions to a usage file, or replaces it if they begin with a base version, which includes all earlier counts. Returns
@@ -205,7 +205,7 @@ impl UsageStore {
 
     fn replace_on_disk(&mut self, name: &FileName, bytes: &[u8]) -> io::Result<()> {
         let path = self.path(name)?;
-        let written = cluster::replace_in_folder(&*self.disk, &path, bytes);
+        let written = cluster::replace_in_directory(&*self.disk, &path, bytes);
         self.trouble = written.as_ref().err().map(ToString::to_string);
         written
     }
@@ -243,7 +243,7 @@ impl UsageStore {
         for id in self.ids(|file| file.is_worth_compacting(now)).into_iter().take(8) {
             self.compact(id);
         }
-        for id in self.ids(|file| file.memory.is_some() && self.folder.is_some()) {
+        for id in self.ids(|file| file.memory.is_some() && self.directory.is_some()) {
             let Some(mut file) = self.files.remove(&id) else { continue };
             file.memory.take_if(|bytes| self.replace_on_disk(&file.name, bytes).is_ok());
             self.files.insert(id, file);
@@ -252,13 +252,13 @@ impl UsageStore {
             }
         }
         self.make_room(size);
-        if let Some(folder) = &self.folder
+        if let Some(directory) = &self.directory
             && dropped_before != self.dropped_before
         {
             // Without it, reports after a restart do not say that these times are missing.
-            let _ = cluster::replace_in_folder(
+            let _ = cluster::replace_in_directory(
                 &*self.disk,
-                &folder.join(DROPPED_FILE),
+                &directory.join(DROPPED_FILE),
                 serde_json::json!(self.dropped_before).to_string().as_bytes(),
             );
         }
@@ -314,7 +314,7 @@ impl UsageStore {
     /// Removes the oldest usage files until the store fits `size`. Counts by hour and minute may take only half of it, because bills are
     /// made from daily counts.
     fn make_room(&mut self, size: u64) {
-        let size = if self.folder.is_some() { size } else { size.min(MEMORY_MAX) };
+        let size = if self.directory.is_some() { size } else { size.min(MEMORY_MAX) };
         self.drop_oldest(size / 2, FILES_MAX / 2, |file| file.name.resolution != Resolution::Day);
         self.drop_oldest(size, FILES_MAX, |_| true);
         self.drop_oldest(MEMORY_MAX, FILES_MAX, |file| file.memory.is_some());

@@ -35,8 +35,8 @@ struct CountingNode {
 }
 
 impl CountingNode {
-    fn new(folder: Option<&Path>) -> Self {
-        let mut store = UsageStore::new(RealWorld::new().disk(), folder.map(|folder| folder.join("usage")));
+    fn new(directory: Option<&Path>) -> Self {
+        let mut store = UsageStore::new(RealWorld::new().disk(), directory.map(|directory| directory.join("usage")));
         store.open();
         let last_id = Cell::new(store.files.keys().max().copied().unwrap_or_default());
         Self { store, recorder: Recorder::new(&"a".into()), last_id }
@@ -181,34 +181,34 @@ fn invented_clients_fill_their_own_room_and_the_rest_is_counted_together() {
 
 #[test]
 fn a_version_that_a_crash_has_cut_short_is_left_out_and_all_before_it_stay() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut node = CountingNode::new(Some(folder.path()));
+    let directory = tempfile::tempdir().expect("a folder");
+    let mut node = CountingNode::new(Some(directory.path()));
     for step in 0..3 {
         node.count(TODAY + 5 * step, [("acme", "r")]);
     }
     let disk = RealWorld::new().disk();
-    let path = folder.path().join("usage").join(node.file(Resolution::Day).to_string());
+    let path = directory.path().join("usage").join(node.file(Resolution::Day).to_string());
     let whole = disk.read(&path).expect("the file");
     for (cut, requests) in [(0, 3), (1, 2), (whole.len() / 3 + 9, 1)] {
         disk.replace(&path, &whole[..whole.len() - cut]).expect("a shorter file");
-        CountingNode::new(Some(folder.path())).check("", TODAY + 20, &[("acme", requests)]);
+        CountingNode::new(Some(directory.path())).check("", TODAY + 20, &[("acme", requests)]);
     }
     disk.replace(&path, &[&whole[..whole.len() - 9], &[0; 9]].concat()).expect("a file without its last bytes");
-    let mut node = CountingNode::new(Some(folder.path()));
+    let mut node = CountingNode::new(Some(directory.path()));
     node.check("", TODAY + 20, &[("acme", 2)]);
     assert!(node.store.files.values().all(|file| !file.is_damaged));
 }
 
 #[test]
 fn a_damaged_copy_is_found_and_replaced_by_an_intact_one() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let mut source = CountingNode::new(None);
-    let mut keeper = CountingNode::new(Some(folder.path()));
+    let mut keeper = CountingNode::new(Some(directory.path()));
     source.count(TODAY, [("acme", "r")]);
     let name = source.file(Resolution::Day);
     assert!(keeper.fetch_from(&source, &name));
     let disk = RealWorld::new().disk();
-    let path = folder.path().join("usage").join(name.to_string());
+    let path = directory.path().join("usage").join(name.to_string());
     let mut bytes = disk.read(&path).expect("the file");
     *bytes.last_mut().expect("a byte") ^= 1;
     disk.replace(&path, &bytes).expect("another file");
@@ -219,11 +219,11 @@ fn a_damaged_copy_is_found_and_replaced_by_an_intact_one() {
 
 #[test]
 fn counts_that_the_disk_does_not_take_wait_in_memory_until_it_does() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let disk = RealWorld::new().disk();
-    let in_the_way = folder.path().join("usage");
+    let in_the_way = directory.path().join("usage");
     disk.replace(&in_the_way, b"").expect("a file");
-    let mut node = CountingNode::new(Some(folder.path()));
+    let mut node = CountingNode::new(Some(directory.path()));
     for step in 0..2 {
         node.count(TODAY + 5 * step, [("acme", "r")]);
     }
@@ -232,7 +232,7 @@ fn counts_that_the_disk_does_not_take_wait_in_memory_until_it_does() {
     disk.remove(&in_the_way).expect("no file");
     node.store.maintain(ROOMY, TODAY + 10);
     assert_eq!(node.store.trouble, None);
-    CountingNode::new(Some(folder.path())).check("", TODAY + 20, &[("acme", 2)]);
+    CountingNode::new(Some(directory.path())).check("", TODAY + 20, &[("acme", 2)]);
 }
 
 #[test]

@@ -78,16 +78,16 @@ mod tests {
         for (path, text) in FILES {
             let imports = text.lines().filter(|line| line.starts_with("import ")).filter_map(|line| line.split('"').nth(1));
             for import in imports {
-                let mut folders: Vec<&str> = path.split('/').collect();
-                folders.pop();
+                let mut directories: Vec<&str> = path.split('/').collect();
+                directories.pop();
                 for part in import.split('/') {
                     match part {
                         "." => {}
-                        ".." => _ = folders.pop(),
-                        name => folders.push(name),
+                        ".." => _ = directories.pop(),
+                        name => directories.push(name),
                     }
                 }
-                assert!(find(&folders.join("/")).is_some(), "{path} imports {import}");
+                assert!(find(&directories.join("/")).is_some(), "{path} imports {import}");
             }
         }
     }

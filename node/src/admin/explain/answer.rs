@@ -10,8 +10,8 @@ pub(super) fn of(decision: Option<&Admission<'_>>, route: Option<&Route>, pages:
     let mut all = Vec::new();
     let mut add = |key: &str, effect: String| all.push(ExplainedAnswer { key: key.to_string(), effect });
     if let (Some(Ok(admitted)), Some(route)) = (decision, route) {
-        if let Some(folder) = &route.files {
-            let then = match &folder.fallback {
+        if let Some(directory) = &route.files {
+            let then = match &directory.fallback {
                 Some(fallback) => format!("{fallback} for a page"),
                 None if route.has_only_files() => "404".to_string(),
                 None => "the service".to_string(),

@@ -2,7 +2,7 @@
 
 use super::{AdminHandler, AdminOperation, AdminPath, CLUSTER, LIST, NODE, PathChanges, delete, get, operations, post};
 use crate::documents::spec::PartKind::{Limit, Route, Service};
-use api::documents::{ChangeReport, DocumentFiles, Folder, PartSpec, RollbackTarget};
+use api::documents::{ChangeReport, Directory, DocumentFiles, PartSpec, RollbackTarget};
 use config::AdminRole;
 use http::Method;
 
@@ -86,11 +86,11 @@ pub(super) fn pages() -> Vec<AdminPath> {
         AdminPath {
             path: "/v1/changes",
             operations: operations([post("applyFolder", "Checks, tries and serves several documents as one change.", |request, _| {
-                request.apply_folder()
+                request.apply_directory()
             })
             .parameters(&["message", "dry_run", "impact", "now", "allow_open", "accept_refusals", "skip"])
-            .body::<Folder>()
-            .with_folder()]),
+            .body::<Directory>()
+            .with_directory()]),
             ..CONFIG
         },
         AdminPath {
@@ -98,11 +98,11 @@ pub(super) fn pages() -> Vec<AdminPath> {
             write_roles: &[AdminRole::Viewer],
             changes: PathChanges::Nothing,
             operations: operations([post("diffFolder", "Says what several documents would change together.", |request, _| {
-                request.diff_folder()
+                request.diff_directory()
             })
             .parameters(&["impact"])
-            .body::<Folder>()
-            .with_folder()]),
+            .body::<Directory>()
+            .with_directory()]),
             ..CLUSTER
         },
         AdminPath {

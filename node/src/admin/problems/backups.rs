@@ -12,9 +12,9 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Follows the report of `shoal backup`. The list of problems does not read it itself, so that it never waits for a disk.
 pub(super) async fn keep_reading(node: &Node) {
-    while let Some(folder) = node.state_dir.clone() {
+    while let Some(directory) = node.state_dir.clone() {
         let disk = node.world.disk();
-        let read = offload(&*node.world, move || BackupReport::read(&*disk, &folder)).await;
+        let read = offload(&*node.world, move || BackupReport::read(&*disk, &directory)).await;
         *lock(&node.backup_report) = read.unwrap_or_else(|error| {
             let failure = format!("{} in the state_dir cannot be read: {error}", backup_report::FILE);
             Some(BackupReport { failure: Some(failure), ..BackupReport::default() })

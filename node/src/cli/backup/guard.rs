@@ -2,7 +2,7 @@
 
 use super::{
     STREAM,
-    folder::{BackupFile, BackupFolder, parse_time},
+    directory::{BackupDirectory, BackupFile, parse_time},
     job::{BackupFailure, BackupJob},
     refused, restore,
 };
@@ -24,17 +24,17 @@ enum Author {
 
 impl BackupJob<'_> {
     /// Returns whether this node's newest backup in the directory is whole.
-    pub(super) fn require_no_loss(&self, folder: Option<&BackupFolder>, state: &Backup) -> Result<bool, BackupFailure> {
+    pub(super) fn require_no_loss(&self, directory: Option<&BackupDirectory>, state: &Backup) -> Result<bool, BackupFailure> {
         if self.args.accept_loss || self.to == Path::new(STREAM) {
             return Ok(true);
         }
-        let Some(folder) = folder else { return self.compare_with(self.to, Author::ThisNode, state) };
-        let own = self.compare_with_newest(folder.newest_first(self.own_name()), Author::ThisNode, state)?;
+        let Some(directory) = directory else { return self.compare_with(self.to, Author::ThisNode, state) };
+        let own = self.compare_with_newest(directory.newest_first(self.own_name()), Author::ThisNode, state)?;
         // A node without a cluster may share the directory with unrelated ones, or have got a new name.
         if self.here.node.cluster.is_some()
-            || own.is_none() && (!state.has_clients() || folder.incomplete(self.own_name()).next().is_some())
+            || own.is_none() && (!state.has_clients() || directory.incomplete(self.own_name()).next().is_some())
         {
-            let later = folder.newest_first(None).take_while(|file| own.is_none_or(|own| own.path != file.path));
+            let later = directory.newest_first(None).take_while(|file| own.is_none_or(|own| own.path != file.path));
             match self.compare_with_newest(later, if own.is_some() { Author::Peer } else { Author::Predecessor }, state) {
                 Err(BackupFailure::Loss(error)) if own.is_some() => {
                     let help = "repeat the backup when the node has caught up; if no member has that, restore it or add --accept-loss";
@@ -44,7 +44,7 @@ impl BackupJob<'_> {
                 compared => _ = compared?,
             }
         }
-        let newest = folder.newest_first(self.own_name()).find(|file| file.made <= self.context.world.wall_time());
+        let newest = directory.newest_first(self.own_name()).find(|file| file.made <= self.context.world.wall_time());
         Ok(own.map(|file| &file.path) == newest.map(|file| &file.path))
     }
 
@@ -70,7 +70,7 @@ impl BackupJob<'_> {
 
     /// Returns when this state was last backed up to this place, by the report that is a part of it.
     pub(super) fn last_reported(&self) -> Option<SystemTime> {
-        let report = BackupReport::read(&*self.context.world.disk(), &self.here.folder).ok()?;
+        let report = BackupReport::read(&*self.context.world.disk(), &self.here.directory).ok()?;
         let made = report.filter(|report| std::path::absolute(self.to).is_ok_and(|to| to == report.to))?.made?;
         UNIX_EPOCH.checked_add(Duration::from_secs(made.saturating_add(1)))
     }

@@ -2,7 +2,7 @@
 
 use super::{
     BackupArgs, BackupSummary, STREAM, contents,
-    folder::{self, BackupFolder},
+    directory::{self, BackupDirectory},
     refused,
 };
 use crate::cli::{
@@ -56,32 +56,32 @@ impl BackupJob<'_> {
     }
 
     /// Reads the directory of the backups. `None` if the backup goes to a file or to standard output.
-    pub(super) fn folder(&self) -> Result<Option<BackupFolder>, CliError> {
+    pub(super) fn directory(&self) -> Result<Option<BackupDirectory>, CliError> {
         let flag = self.args.keep.and(Some("--keep")).or(self.args.every.and(Some("--every")));
-        match (BackupFolder::read(&*self.context.world.disk(), self.to)?, flag) {
+        match (BackupDirectory::read(&*self.context.world.disk(), self.to)?, flag) {
             (None, Some(flag)) => Err(refused(format!("{} is not a directory, which {flag} needs; create it first", self.to.display()))),
-            (folder, _) => Ok(folder),
+            (directory, _) => Ok(directory),
         }
     }
 
     /// Fails if the state has lost something since the last backup. Returns whether that is whole.
     pub(super) fn compare(&self) -> Result<bool, BackupFailure> {
-        self.require_no_loss(self.folder()?.as_ref(), &self.read_state()?)
+        self.require_no_loss(self.directory()?.as_ref(), &self.read_state()?)
     }
 
     /// Returns the time of the backup.
     pub(super) fn make(&self, terminal: &mut Terminal<'_>) -> Result<SystemTime, BackupFailure> {
         // Before the state, so that no backup in it is newer than that.
-        let folder = self.folder()?;
+        let directory = self.directory()?;
         let mut backup = self.read_state()?;
         let made = self.context.world.wall_time();
         let node = &self.here.node;
         let cluster = node.cluster.as_ref().map(|cluster| cluster.name.clone());
         let label = BackupLabel { cluster, region: node.region.clone(), node: node.name.clone(), made: format_date(made) };
-        let file = if folder.is_some() { self.to.join(folder::file_name(&label)) } else { self.to.into() };
-        if let Err(failure) = self.require_no_loss(folder.as_ref(), &backup) {
-            if let Some(folder) = &folder
-                && let Err(error) = self.set_aside(&backup, label, (folder, &file), terminal)
+        let file = if directory.is_some() { self.to.join(directory::file_name(&label)) } else { self.to.into() };
+        if let Err(failure) = self.require_no_loss(directory.as_ref(), &backup) {
+            if let Some(directory) = &directory
+                && let Err(error) = self.set_aside(&backup, label, (directory, &file), terminal)
             {
                 write!(terminal.err, "{error}").map_err(CliError::from)?;
             }
@@ -90,8 +90,8 @@ impl BackupJob<'_> {
         self.add_files(&mut backup)?;
         let bytes = self.write(&backup, label.clone(), &file, terminal)?;
         self.print(&backup, &BackupSummary::new(&file, bytes, label, &backup), terminal)?;
-        if let (Some(keep), Some(folder)) = (self.args.keep, folder) {
-            let others = folder.newest_first(self.own_name()).filter(|other| other.path != file);
+        if let (Some(keep), Some(directory)) = (self.args.keep, directory) {
+            let others = directory.newest_first(self.own_name()).filter(|other| other.path != file);
             for old in others.skip(usize::from(keep) - 1) {
                 // An earlier release may have saved an empty state as the latest backup.
                 if self.args.accept_loss || !self.has_more_than(&old.path, &backup) {
@@ -111,13 +111,13 @@ impl BackupJob<'_> {
         &self,
         backup: &Backup,
         label: BackupLabel,
-        (folder, file): (&BackupFolder, &Path),
+        (directory, file): (&BackupDirectory, &Path),
         terminal: &mut Terminal<'_>,
     ) -> Result<(), CliError> {
-        let file = file.with_extension(folder::INCOMPLETE);
+        let file = file.with_extension(directory::INCOMPLETE);
         self.write(backup, label, &file, terminal)?;
         writeln!(terminal.err, "the state is saved apart, in {}", file.display())?;
-        folder
+        directory
             .incomplete(self.own_name())
             .filter(|old| old.path != file && !self.has_more_than(&old.path, backup))
             .try_for_each(|old| self.remove(&old.path))
@@ -125,16 +125,16 @@ impl BackupJob<'_> {
 
     fn read_state(&self) -> Result<Backup, BackupFailure> {
         let Self { here, context, .. } = self;
-        let backup = retry_while_in_use(|| Backup::read_from(context.world.disk(), &here.folder))?;
+        let backup = retry_while_in_use(|| Backup::read_from(context.world.disk(), &here.directory))?;
         if backup.is_empty() {
-            return Err(BackupFailure::NoState(refused(format!("there is no state of a node in {}", here.folder.display()))));
+            return Err(BackupFailure::NoState(refused(format!("there is no state of a node in {}", here.directory.display()))));
         }
         if backup.lacks_records()
             && context.files(&here.file).load_without_secrets(&*context.world).gateway.as_ref().is_none_or(needs_records)
         {
             return Err(BackupFailure::NoState(CliError {
                 help: Some("back up a node that is ready; `shoal status` says what this one waits for".into()),
-                ..refused(format!("the node in {} does not have the clients and API keys of its cluster yet", here.folder.display()))
+                ..refused(format!("the node in {} does not have the clients and API keys of its cluster yet", here.directory.display()))
             }));
         }
         Ok(backup)
@@ -144,14 +144,15 @@ impl BackupJob<'_> {
         let Self { args, here, context, .. } = self;
         let room = backup.room();
         // The books come before the messages, so that they know of none that the backup lacks.
-        let folders = [(!args.no_usage, usage::FOLDER, 1), (args.queues, queues::BOOKS_FOLDER, 1), (args.queues, queues::FOLDER, 2)];
-        for (_, folder, rounds) in folders.into_iter().filter(|(is_wanted, ..)| *is_wanted) {
-            backup_files::copy(&*context.world.disk(), (&here.folder, folder), rounds, room, &mut backup.files).map_err(|error| {
+        let directories =
+            [(!args.no_usage, usage::DIRECTORY, 1), (args.queues, queues::BOOKS_DIRECTORY, 1), (args.queues, queues::DIRECTORY, 2)];
+        for (_, directory, rounds) in directories.into_iter().filter(|(is_wanted, ..)| *is_wanted) {
+            backup_files::copy(&*context.world.disk(), (&here.directory, directory), rounds, room, &mut backup.files).map_err(|error| {
                 CliError {
                     help: (error.kind() == io::ErrorKind::FileTooLarge).then(|| {
                         "a backup has at most 1 GiB; leave out --queues or add --no-usage, and copy that directory by other means".into()
                     }),
-                    ..refused(format!("{} cannot be put into the backup: {error}", here.folder.join(folder).display()))
+                    ..refused(format!("{} cannot be put into the backup: {error}", here.directory.join(directory).display()))
                 }
             })?;
         }

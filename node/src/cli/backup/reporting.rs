@@ -26,7 +26,7 @@ impl<'a> Reporter<'a> {
         let every_s = args.every.or(args.expect_every).map(|every| every.as_secs());
         let is_scheduled = every_s.is_some() || args.keep.is_some();
         let is_reported = is_scheduled || to != Path::new(STREAM);
-        let state_dir = if is_reported { here.map(|here| here.folder.clone()).or_else(of_environment) } else { None };
+        let state_dir = if is_reported { here.map(|here| here.directory.clone()).or_else(of_environment) } else { None };
         let to = std::path::absolute(to).unwrap_or_else(|_| to.into());
         let blank = BackupReport { to, is_scheduled, every_s, since: seconds(context.world.wall_time()), ..BackupReport::default() };
         Self { state_dir, blank, accepts_loss: args.accept_loss, context }
@@ -35,16 +35,20 @@ impl<'a> Reporter<'a> {
     /// Without a result, it only says that backups are expected.
     pub(super) fn record(&self, result: Option<&Result<SystemTime, BackupFailure>>, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
         let disk = self.context.world.disk();
-        let Some(folder) = self.state_dir.as_ref().filter(|folder| !disk.is_absent(folder)) else { return Ok(()) };
-        disk.keep_owner_of(folder);
+        let Some(directory) = self.state_dir.as_ref().filter(|directory| !disk.is_absent(directory)) else { return Ok(()) };
+        disk.keep_owner_of(directory);
         // A damaged report is replaced.
-        let before = BackupReport::read(&*disk, folder).unwrap_or_default();
+        let before = BackupReport::read(&*disk, directory).unwrap_or_default();
         let is_accepted = self.accepts_loss && self.blank.is_scheduled && matches!(result, Some(Ok(_)));
         let kept = before.clone().map(|it| if is_accepted { BackupReport { loss: None, ..it } } else { it });
         if let Some(report) = next_report(kept, &self.blank, result).filter(|report| before.as_ref() != Some(report))
-            && let Err(error) = report.write(&*disk, folder)
+            && let Err(error) = report.write(&*disk, directory)
         {
-            writeln!(terminal.err, "`shoal status` will not know of this backup, because {} cannot be written: {error}", folder.display())?;
+            writeln!(
+                terminal.err,
+                "`shoal status` will not know of this backup, because {} cannot be written: {error}",
+                directory.display()
+            )?;
         }
         Ok(())
     }

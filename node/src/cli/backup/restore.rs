@@ -1,6 +1,6 @@
 //! `shoal restore`: puts a backup into the empty `state_dir` of a node.
 
-use super::{BackupSummary, PassphraseArgs, STREAM, contents, folder::BackupFolder, has_folder, refused};
+use super::{BackupSummary, PassphraseArgs, STREAM, contents, directory::BackupDirectory, has_directory, refused};
 use crate::cli::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
     configured_node::{ConfiguredNode, memory_error, retry_while_in_use},
@@ -53,9 +53,9 @@ impl OpenedBackup {
     /// Reads and decrypts a backup. From a directory it takes the newest backup of `node`, or else the newest of all.
     pub(in crate::cli) fn open(path: &Path, node: Option<&str>, sealed: &PassphraseArgs, disk: &dyn Disk) -> Result<Self, CliError> {
         let passphrase = sealed.passphrase(disk)?;
-        let file = match BackupFolder::read(disk, path)? {
-            Some(folder) => {
-                let newest = folder.newest_first(node).chain(folder.newest_first(None)).next();
+        let file = match BackupDirectory::read(disk, path)? {
+            Some(directory) => {
+                let newest = directory.newest_first(node).chain(directory.newest_first(None)).next();
                 newest.ok_or_else(|| refused(format!("{} has no file shoal-NODE-TIME.backup", path.display())))?.path.clone()
             }
             None => path.to_path_buf(),
@@ -112,7 +112,7 @@ pub(in crate::cli) fn restore(args: &RestoreArgs, context: &CliContext, terminal
         && args.if_empty
         && has_state(here, context)?
     {
-        writeln!(terminal.err, "{} already contains a node's state, so nothing is restored", here.folder.display())?;
+        writeln!(terminal.err, "{} already contains a node's state, so nothing is restored", here.directory.display())?;
         return Ok(Exit::Ok);
     }
     let own_name = here.as_ref().map(|here| &*here.node.name);
@@ -158,27 +158,27 @@ pub(in crate::cli) fn restore(args: &RestoreArgs, context: &CliContext, terminal
     if args.if_empty && label.node != node.name && !std::mem::take(&mut backup.files).is_empty() {
         writeln!(terminal.err, "the usage and the queues of node `{}` are left out", label.node)?;
     }
-    note_restore(&mut backup, &label, (&here.folder, &node.name), context);
-    backup.restore(&disk, &here.folder)?;
+    note_restore(&mut backup, &label, (&here.directory, &node.name), context);
+    backup.restore(&disk, &here.directory)?;
     if let Some(cluster) = cluster
         && made_here
         && backup.can_restore_region(&node.region)
     {
-        certify(&here.folder, &cluster.name, node, context)?;
+        certify(&here.directory, &cluster.name, node, context)?;
     }
 
     if args.output == OutputFormat::Json {
-        let restored = BackupSummary { restored_into: Some(here.folder.display().to_string()), ..summary };
+        let restored = BackupSummary { restored_into: Some(here.directory.display().to_string()), ..summary };
         writeln!(terminal.out, "{:#}", json!(restored))?;
         return Ok(Exit::Ok);
     }
     if args.if_empty {
-        writeln!(terminal.out, "restored into {}", here.folder.display())?;
+        writeln!(terminal.out, "restored into {}", here.directory.display())?;
         return Ok(Exit::Ok);
     }
     let program = &context.program;
     let file = here.file.display();
-    writeln!(terminal.out, "restored into {}\n\nnext:\n  1. {}", here.folder.display(), context.start_command(&here.file))?;
+    writeln!(terminal.out, "restored into {}\n\nnext:\n  1. {}", here.directory.display(), context.start_command(&here.file))?;
     if made_here {
         writeln!(terminal.out, "  2. {program} cluster token -c {file}   prints a token for the next node")?;
     }
@@ -187,16 +187,16 @@ pub(in crate::cli) fn restore(args: &RestoreArgs, context: &CliContext, terminal
 
 /// Marks the time since the backup as missing in usage reports, unless the `state_dir` still has its own usage files.
 fn note_restore(backup: &mut Backup, label: &BackupLabel, (state_dir, node): (&Path, &str), context: &CliContext) {
-    if context.world.disk().list(&state_dir.join(usage::FOLDER)).is_ok_and(|files| !files.is_empty()) {
+    if context.world.disk().list(&state_dir.join(usage::DIRECTORY)).is_ok_and(|files| !files.is_empty()) {
         // Files with the same name may be newer there.
         let is_there = |path: &String| context.world.disk().stamp(&state_dir.join(path)).is_ok();
-        return backup.files.retain(|path, _| !Path::new(path).starts_with(usage::FOLDER) || !is_there(path));
+        return backup.files.retain(|path, _| !Path::new(path).starts_with(usage::DIRECTORY) || !is_there(path));
     }
-    let path = format!("{}/{HISTORY_FILE}", usage::FOLDER);
+    let path = format!("{}/{HISTORY_FILE}", usage::DIRECTORY);
     let now = context.world.wall_time().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
     let made = label.made.parse::<jiff::Timestamp>().map_or(now, |time| time.as_second().try_into().unwrap_or_default());
     let of_backup = backup.files.get(&path).and_then(|json| serde_json::from_slice(json).ok());
-    let of_backup = of_backup.or_else(|| has_folder(backup, usage::FOLDER).then_some(History { began: made, doubts: Vec::new() }));
+    let of_backup = of_backup.or_else(|| has_directory(backup, usage::DIRECTORY).then_some(History { began: made, doubts: Vec::new() }));
     backup.files.insert(path, json!(History::restored(of_backup, node, made, now)).to_string().into());
 }
 
@@ -208,7 +208,7 @@ pub(super) fn decrypt(content: &[u8], passphrase: &Secret) -> Result<(BackupLabe
 
 /// Whether a node has state. A damaged file counts, because the node starts all the same, and nothing may overwrite it.
 fn has_state(here: &ConfiguredNode, context: &CliContext) -> Result<bool, CliError> {
-    match Backup::read_from(context.world.disk(), &here.folder) {
+    match Backup::read_from(context.world.disk(), &here.directory) {
         Err(error @ StoreError::NotReadable { .. }) => Err(memory_error(error.to_string())),
         read => Ok(!read.is_ok_and(|state| state.is_empty())),
     }
@@ -228,8 +228,8 @@ pub(super) fn read(disk: &dyn Disk, file: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Issues a new certificate if the one in the backup has expired or belongs to another node.
-fn certify(folder: &Path, cluster: &str, node: &config::NodeIdentity, context: &CliContext) -> Result<(), CliError> {
-    let memory = retry_while_in_use(|| NodeStore::open_shared(context.world.disk(), Some(folder)))?;
+fn certify(directory: &Path, cluster: &str, node: &config::NodeIdentity, context: &CliContext) -> Result<(), CliError> {
+    let memory = retry_while_in_use(|| NodeStore::open_shared(context.world.disk(), Some(directory)))?;
     let signer = memory.region_authority(&node.region).ok_or_else(|| memory_error("the CA of the region cannot be read".into()))?;
     let credentials = CertificateSigner::open(cluster, &signer)?.issue_first(&node.name, context.world.wall_time())?;
     retry_while_in_use(|| memory.keep_credentials(&credentials))

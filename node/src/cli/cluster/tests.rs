@@ -14,24 +14,24 @@ use data_plane::{
 use std::os::unix::fs::PermissionsExt;
 
 struct NodeFolder {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl NodeFolder {
     fn new(name: &str, region: &str) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a folder");
         let text = format!(
             "[node]\nname = \"{name}\"\nregion = \"{region}\"\nstate_dir = \"state\"\n[cluster]\nname = \"shop\"\n\
              bind = \"127.0.0.1:7900\"\n[listen.main]\nbind = \"127.0.0.1:8080\"\n[[route]]\nmatch = \"/\"\nrespond = {{ body = \"\" }}\n"
         );
-        RealWorld::new().disk().replace(&folder.path().join("shoal.toml"), text.as_bytes()).expect("a file");
-        Self { folder }
+        RealWorld::new().disk().replace(&directory.path().join("shoal.toml"), text.as_bytes()).expect("a file");
+        Self { directory }
     }
 
     /// Runs a `shoal` command. `FOLDER` in the arguments stands for the node's directory.
     fn shoal(&self, arguments: &str) -> (Exit, String, String) {
-        let folder = self.folder.path().display().to_string();
-        let arguments = ["shoal"].into_iter().chain(arguments.split_whitespace()).map(|word| word.replace("FOLDER", &folder));
+        let directory = self.directory.path().display().to_string();
+        let arguments = ["shoal"].into_iter().chain(arguments.split_whitespace()).map(|word| word.replace("FOLDER", &directory));
         let cli = Cli::try_parse_from(arguments).expect("arguments that are understood");
         let context = CliContext::new(Default::default(), "shoal".into(), Default::default());
         let (mut out, mut err) = (Vec::new(), Vec::new());
@@ -58,11 +58,11 @@ impl NodeFolder {
     }
 
     fn memory(&self) -> NodeStore {
-        NodeStore::open_shared(RealWorld::new().disk(), Some(&self.folder.path().join("state"))).expect("the store is not in use")
+        NodeStore::open_shared(RealWorld::new().disk(), Some(&self.directory.path().join("state"))).expect("the store is not in use")
     }
 
     fn mode(&self, file: &str) -> u32 {
-        let meta = std::fs::metadata(self.folder.path().join("state").join(file)).expect("a file");
+        let meta = std::fs::metadata(self.directory.path().join("state").join(file)).expect("a file");
         meta.permissions().mode() & 0o777
     }
 }
@@ -79,13 +79,13 @@ fn a_cluster_is_created_once_and_only_its_owner_can_read_the_secrets() {
         assert!(said.contains(word), "{word} in {said}");
     }
     assert_eq!(["node.redb", ROOT_KEY].map(|file| node.mode(file)), [0o600, 0o600]);
-    let key = RealWorld::new().disk().read(&node.folder.path().join("state").join(ROOT_KEY)).expect("a file");
+    let key = RealWorld::new().disk().read(&node.directory.path().join("state").join(ROOT_KEY)).expect("a file");
     node.refuses("cluster init -c FOLDER/shoal.toml", "E6014");
-    let again = RealWorld::new().disk().read(&node.folder.path().join("state").join(ROOT_KEY)).expect("a file");
+    let again = RealWorld::new().disk().read(&node.directory.path().join("state").join(ROOT_KEY)).expect("a file");
     assert_eq!(key, again);
     // It fails too after the root key was moved away, as operators should do.
     for file in [ROOT_KEY, "cluster-root.pem"] {
-        std::fs::remove_file(node.folder.path().join("state").join(file)).expect("a file");
+        std::fs::remove_file(node.directory.path().join("state").join(file)).expect("a file");
     }
     node.refuses("cluster init -c FOLDER/shoal.toml", "E6014");
     node.refuses("cluster init -c FOLDER/shoal.toml --region east", "E6016");
@@ -96,7 +96,7 @@ fn the_first_node_starts_with_the_created_files() {
     let node = NodeFolder::new("west-1", "west");
     node.does("cluster init -c FOLDER/shoal.toml --certificate-life 60s");
     let world: Arc<dyn World> = Arc::new(RealWorld::new());
-    let loaded = ::config::load(&node.folder.path().join("shoal.toml"), &::config::OsSource::default());
+    let loaded = ::config::load(&node.directory.path().join("shoal.toml"), &::config::OsSource::default());
     let gateway = loaded.gateway.expect("a good file");
     let read = |path: &Path| world.disk().read(path);
     let cluster = gateway.cluster.as_ref().expect("there is a section");
@@ -137,13 +137,13 @@ fn a_new_region_signs_certificates_for_its_nodes() {
 fn a_lost_region_is_restored_from_a_backup() {
     let node = NodeFolder::new("west-1", "west");
     node.does("cluster init -c FOLDER/shoal.toml");
-    let folder = node.folder.path().display().to_string();
+    let directory = node.directory.path().display().to_string();
     let file = |name: &str, content: &str| {
-        RealWorld::new().disk().replace(&node.folder.path().join(name), content.as_bytes()).expect("a folder of ours")
+        RealWorld::new().disk().replace(&node.directory.path().join(name), content.as_bytes()).expect("a folder of ours")
     };
     file("passphrase", "correct horse battery staple\n");
     file("wrong", "wrong horse battery staple\n");
-    std::fs::create_dir(node.folder.path().join("kept")).expect("a folder of ours");
+    std::fs::create_dir(node.directory.path().join("kept")).expect("a folder of ours");
     let backup = "backup -c FOLDER/shoal.toml --to FOLDER/kept --keep 1 --passphrase-file FOLDER/passphrase";
     let (first, second) = (node.does(backup), node.does(backup));
     assert!(!Path::new(first.trim()).exists() && Path::new(second.trim()).exists(), "one is kept");
@@ -151,7 +151,7 @@ fn a_lost_region_is_restored_from_a_backup() {
 
     let restore = |node: &NodeFolder, passphrase: &str| {
         let (exit, out, err) =
-            node.shoal(&format!("restore {} -c FOLDER/shoal.toml --passphrase-file {folder}/{passphrase}", second.trim()));
+            node.shoal(&format!("restore {} -c FOLDER/shoal.toml --passphrase-file {directory}/{passphrase}", second.trim()));
         (exit, format!("{out}{err}"))
     };
     let fails = |node: &NodeFolder, passphrase: &str, why: &str| {
@@ -175,15 +175,15 @@ fn a_node_without_a_cluster_gets_a_helpful_error() {
     node.refuses("keyring list -c FOLDER/shoal.toml", "E6017");
     node.refuses("cluster init -c FOLDER/shoal.toml --certificate-life 1s", "E6000");
     let alone = "[listen.main]\nbind = \"127.0.0.1:8080\"\n[[route]]\nmatch = \"/\"\nrespond = { body = \"\" }\n";
-    RealWorld::new().disk().replace(&node.folder.path().join("shoal.toml"), alone.as_bytes()).expect("a file");
+    RealWorld::new().disk().replace(&node.directory.path().join("shoal.toml"), alone.as_bytes()).expect("a file");
     node.refuses("cluster init -c FOLDER/shoal.toml", "E6013");
 }
 
 #[test]
 fn a_damaged_state_file_is_not_overwritten() {
     let node = NodeFolder::new("west-1", "west");
-    let file = node.folder.path().join("state/node.redb");
-    std::fs::create_dir(node.folder.path().join("state")).expect("a folder");
+    let file = node.directory.path().join("state/node.redb");
+    std::fs::create_dir(node.directory.path().join("state")).expect("a folder");
     RealWorld::new().disk().replace(&file, b"something else").expect("a file");
     node.refuses("cluster init -c FOLDER/shoal.toml", "E6015");
     assert_eq!(RealWorld::new().disk().read(&file).expect("a file"), b"something else");
@@ -202,7 +202,7 @@ fn a_key_is_replaced_in_three_steps_on_every_node() {
     first.does("keyring rotate token -c FOLDER/shoal.toml --write FOLDER/key");
     accept();
     first.refuses("keyring rotate token -c FOLDER/shoal.toml", "E6017");
-    let key = first.folder.path().join("key");
+    let key = first.directory.path().join("key");
     assert_eq!(std::fs::metadata(&key).expect("a file").permissions().mode() & 0o777, 0o600);
     second.does(&format!("keyring rotate token -c FOLDER/shoal.toml --key {}", key.display()));
     for _ in 0..2 {

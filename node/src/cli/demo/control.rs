@@ -234,7 +234,10 @@ async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluste
             }
         }
         _ => {
-            return DemoReply { done: false, text: "unknown command; use partition, kill NAME, flood, spike, calm, guess or heal\n".into() };
+            return DemoReply {
+                done: false,
+                text: "unknown command; use partition, kill NAME, flood, spike, calm, guess or heal\n".into(),
+            };
         }
     };
     DemoReply { done: true, text }

@@ -92,16 +92,16 @@ pub(super) struct DemoCluster {
     pub(super) token: String,
     world: Arc<dyn World>,
     /// The directory that contains the `state_dir` of each node.
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl DemoCluster {
     /// Starts the first node, which has no documents yet. Nodes get their preferred ports if those are free.
-    pub(super) async fn start_first(world: &Arc<dyn World>, folder: &Path) -> Result<Self, StartError> {
+    pub(super) async fn start_first(world: &Arc<dyn World>, directory: &Path) -> Result<Self, StartError> {
         let network = Arc::<DemoNetwork>::default();
         let buttons = Arc::new(DemoButtons::new(network.clone()));
         let token = [world.random_u64(), world.random_u64()].map(|word| format!("{word:016x}")).concat();
-        let mut nodes = Self { nodes: Vec::new(), network, buttons, token, world: world.clone(), folder: folder.into() };
+        let mut nodes = Self { nodes: Vec::new(), network, buttons, token, world: world.clone(), directory: directory.into() };
         nodes.add(&NODES[..1]).await?;
         Ok(nodes)
     }
@@ -109,9 +109,9 @@ impl DemoCluster {
     /// Starts the demo's remaining nodes. They get a copy of the first node's configuration documents, because nodes take seconds to find
     /// each other.
     pub(super) async fn start_others(&mut self) -> Result<(), StartError> {
-        let (disk, folder) = (self.world.disk(), self.folder.clone());
+        let (disk, directory) = (self.world.disk(), self.directory.clone());
         // Without the copy they get the documents from the first node.
-        let _ = offload(&*self.world, move || copy_documents(&*disk, &folder)).await;
+        let _ = offload(&*self.world, move || copy_documents(&*disk, &directory)).await;
         self.add(&NODES[1..]).await
     }
 
@@ -180,7 +180,7 @@ impl DemoCluster {
 
     fn gateway(&self, seat: &DemoNode) -> GatewayConfig {
         let others = self.nodes.iter().filter(|other| other.name != seat.name).map(|other| format!("\"{}\"", other.peers));
-        let text = node_config(&self.folder, seat, &others.collect::<Vec<_>>().join(", "));
+        let text = node_config(&self.directory, seat, &others.collect::<Vec<_>>().join(", "));
         let loaded = load_text(Path::new("node.toml"), &text, &OsSource::new(self.environment()));
         loaded.gateway.expect("the demo's configuration has no errors")
     }
@@ -207,7 +207,7 @@ impl DemoCluster {
                 let DemoNode { gateway, admin, peers, .. } = self.nodes[at];
                 let mut seat = DemoNode { name, region, gateway, admin, peers, node: None };
                 // A killed node's lock lasts as long as this process. If it stays, the start says so.
-                let (disk, lock) = (self.world.disk(), self.folder.join(name).join(LOCK_FILE));
+                let (disk, lock) = (self.world.disk(), self.directory.join(name).join(LOCK_FILE));
                 let _ = offload(&*self.world, move || disk.remove(&lock)).await;
                 self.start_node(&mut seat).await?;
                 self.nodes[at] = seat;
@@ -232,8 +232,8 @@ impl DemoCluster {
 }
 
 /// Copies the documents from the `state_dir` of the first node to those of the others.
-fn copy_documents(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
-    let [first, others @ ..] = NODES.map(|(name, ..)| folder.join(name).join(DOCUMENTS_FILE));
+fn copy_documents(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
+    let [first, others @ ..] = NODES.map(|(name, ..)| directory.join(name).join(DOCUMENTS_FILE));
     // The node does not write while the file is open here.
     let locked = disk.open(&first)?;
     let content = disk.read(&first)?;
@@ -242,8 +242,8 @@ fn copy_documents(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
 }
 
 /// Returns the text of one demo node's configuration file.
-pub(super) fn node_config(folder: &Path, seat: &DemoNode, join: &str) -> String {
-    let state_dir = toml::Value::from(folder.join(seat.name).display().to_string());
+pub(super) fn node_config(directory: &Path, seat: &DemoNode, join: &str) -> String {
+    let state_dir = toml::Value::from(directory.join(seat.name).display().to_string());
     OWN_FILE
         .replace("MAIN", &seat.gateway.to_string())
         .replace("ADMIN", &seat.admin.to_string())

@@ -2,8 +2,9 @@
 //! files that an earlier export has written.
 
 use super::{
-    DOCUMENTS, ReadArgs, document_path,
-    folder::{INDEX, IndexEntry},
+    DOCUMENTS, ReadArgs,
+    directory::{INDEX, IndexEntry},
+    document_path,
 };
 use crate::cli::{CliContext, CliError, Exit, Terminal, admin_client::AdminClient, error};
 use ::config::{ConfigSource, DocumentContent, OsSource, pack_document, with_plain_line_ends};
@@ -29,7 +30,8 @@ const READS_MAX: usize = 5;
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct ExportArgs {
     /// The directory to write. It gets a subdirectory for each document, and documents.toml with their names and revisions.
-    folder: PathBuf,
+    #[arg(value_name = "FOLDER")]
+    directory: PathBuf,
     /// Also replace files that were edited since the last export, and drop entries of documents.toml that were never applied.
     #[arg(long)]
     overwrite: bool,
@@ -46,10 +48,10 @@ struct Served {
 }
 
 pub(in crate::cli) fn export(args: &ExportArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let folder = &args.folder;
+    let directory = &args.directory;
     let served = read_served(&args.node.admin, context)?;
-    let mut outdated = written_earlier(folder, context);
-    let edited = if args.overwrite { Vec::new() } else { unapplied_edits(folder, &served, &outdated, context) };
+    let mut outdated = written_earlier(directory, context);
+    let edited = if args.overwrite { Vec::new() } else { unapplied_edits(directory, &served, &outdated, context) };
     if !edited.is_empty() {
         let message = format!("nothing was written: the cluster does not serve your changes to {}", edited.join(", "));
         let help = Some("apply them first, export into an empty directory, or discard them with --overwrite".into());
@@ -58,10 +60,10 @@ pub(in crate::cli) fn export(args: &ExportArgs, context: &CliContext, terminal: 
     let Served { index, files } = served;
     outdated.retain(|path| !files.contains_key(path));
 
-    let after = FolderAfter { folder, files: &files, outdated: &outdated, disk: OsSource::default(), foreign: RefCell::default() };
+    let after = DirectoryAfter { directory, files: &files, outdated: &outdated, disk: OsSource::default(), foreign: RefCell::default() };
     // Only the files that packing reads matter here.
     for main in index.values().flat_map(|entry| &entry.file) {
-        let _ = pack_document(&folder.join(main), &after);
+        let _ = pack_document(&directory.join(main), &after);
     }
     let foreign: Vec<String> = after.foreign.take().iter().map(|path| path.display().to_string()).collect();
     if !foreign.is_empty() {
@@ -72,19 +74,19 @@ pub(in crate::cli) fn export(args: &ExportArgs, context: &CliContext, terminal: 
     }
 
     for (path, bytes) in &files {
-        write_file(&folder.join(path), bytes, context)?;
+        write_file(&directory.join(path), bytes, context)?;
     }
     for path in &outdated {
-        context.world.disk().remove(&folder.join(path)).map_err(|error| not_written(&folder.join(path), &error))?;
-        writeln!(terminal.err, "{} is no longer served, and was deleted", folder.join(path).display())?;
+        context.world.disk().remove(&directory.join(path)).map_err(|error| not_written(&directory.join(path), &error))?;
+        writeln!(terminal.err, "{} is no longer served, and was deleted", directory.join(path).display())?;
         // This ends at the first folder that is not empty.
-        let _ = path.ancestors().skip(1).filter(|it| *it != Path::new("")).try_for_each(|it| std::fs::remove_dir(folder.join(it)));
+        let _ = path.ancestors().skip(1).filter(|it| *it != Path::new("")).try_for_each(|it| std::fs::remove_dir(directory.join(it)));
     }
     let text = INDEX_HEAD.to_string() + &toml::to_string(&index).expect("names and paths are text");
-    write_file(&folder.join(INDEX), text.as_bytes(), context)?;
+    write_file(&directory.join(INDEX), text.as_bytes(), context)?;
     let written: String = files.iter().map(|(path, bytes)| format!("{}  {}\n", BlobId::of(bytes), path.display())).collect();
-    write_file(&folder.join(WRITTEN), written.as_bytes(), context)?;
-    let summary = || format!("{} now has the documents of the cluster: {}\n", folder.display(), index.len());
+    write_file(&directory.join(WRITTEN), written.as_bytes(), context)?;
+    let summary = || format!("{} now has the documents of the cluster: {}\n", directory.display(), index.len());
     args.node.show(&json!(index), summary, terminal)
 }
 
@@ -126,13 +128,13 @@ impl Served {
 }
 
 /// The files that the last export has written and that nobody has edited since.
-fn written_earlier(folder: &Path, context: &CliContext) -> BTreeSet<PathBuf> {
+fn written_earlier(directory: &Path, context: &CliContext) -> BTreeSet<PathBuf> {
     let disk = context.world.disk();
-    let text = String::from_utf8(disk.read(&folder.join(WRITTEN)).unwrap_or_default()).unwrap_or_default();
+    let text = String::from_utf8(disk.read(&directory.join(WRITTEN)).unwrap_or_default()).unwrap_or_default();
     let unedited = |line: &str| {
         let (hash, path) = line.split_once("  ").map(|(hash, path)| (hash, PathBuf::from(path)))?;
         let is_within = path.components().all(|part| matches!(part, Component::Normal(_)));
-        let content = if is_within { disk.read(&folder.join(&path)).ok()? } else { return None };
+        let content = if is_within { disk.read(&directory.join(&path)).ok()? } else { return None };
         [BlobId::of(&content), BlobId::of(&with_plain_line_ends(&content))].contains(&BlobId::parse(hash)?).then_some(path)
     };
     ::config::strip_bom(&text).lines().filter_map(unedited).collect()
@@ -140,20 +142,20 @@ fn written_earlier(folder: &Path, context: &CliContext) -> BTreeSet<PathBuf> {
 
 /// Returns the local edits that `shoal config export` would overwrite: files and index entries that neither the cluster nor the last export
 /// has. They cannot be detected in a directory that an earlier release has exported.
-fn unapplied_edits(folder: &Path, Served { index, files }: &Served, unedited: &BTreeSet<PathBuf>, context: &CliContext) -> Vec<String> {
+fn unapplied_edits(directory: &Path, Served { index, files }: &Served, unedited: &BTreeSet<PathBuf>, context: &CliContext) -> Vec<String> {
     let disk = context.world.disk();
-    let listed = disk.read(&folder.join(INDEX));
+    let listed = disk.read(&directory.join(INDEX));
     if listed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
         return vec![format!("{INDEX}, which may not be read")];
     }
-    if listed.is_ok() && disk.is_absent(&folder.join(WRITTEN)) {
+    if listed.is_ok() && disk.is_absent(&directory.join(WRITTEN)) {
         return Vec::new();
     }
     let differs = |path: &Path, served: &[u8]| match disk.read(path) {
         Ok(own) => with_plain_line_ends(&own) != with_plain_line_ends(served),
         Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
     };
-    let edited = files.iter().filter(|(path, served)| !unedited.contains(*path) && differs(&folder.join(path), served));
+    let edited = files.iter().filter(|(path, served)| !unedited.contains(*path) && differs(&directory.join(path), served));
     let listed = String::from_utf8(listed.unwrap_or_default()).unwrap_or_default();
     let entries: BTreeMap<String, IndexEntry> = toml::from_str(::config::strip_bom(&listed)).unwrap_or_default();
     let is_pending = |(name, entry): &(&String, &IndexEntry)| match index.contains_key(*name) {
@@ -161,33 +163,33 @@ fn unapplied_edits(folder: &Path, Served { index, files }: &Served, unedited: &B
         false => !entry.remove && entry.revision.is_none(),
     };
     let pending = entries.iter().filter(is_pending).map(|(name, _)| format!("[{name}] in {INDEX}"));
-    edited.map(|(path, _)| folder.join(path).display().to_string()).chain(pending).collect()
+    edited.map(|(path, _)| directory.join(path).display().to_string()).chain(pending).collect()
 }
 
 /// A view of the directory as it will be after `shoal config export`. It records reads of files that are not part of the export, because an
 /// exported document must not include those.
-struct FolderAfter<'a> {
-    folder: &'a Path,
+struct DirectoryAfter<'a> {
+    directory: &'a Path,
     files: &'a BTreeMap<PathBuf, Arc<[u8]>>,
     outdated: &'a BTreeSet<PathBuf>,
     disk: OsSource,
     foreign: RefCell<BTreeSet<PathBuf>>,
 }
 
-impl ConfigSource for FolderAfter<'_> {
+impl ConfigSource for DirectoryAfter<'_> {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let own = path.strip_prefix(self.folder).ok().filter(|own| !self.outdated.contains(*own)).ok_or(io::ErrorKind::NotFound)?;
+        let own = path.strip_prefix(self.directory).ok().filter(|own| !self.outdated.contains(*own)).ok_or(io::ErrorKind::NotFound)?;
         match self.files.get(own) {
             Some(bytes) => Ok(bytes.to_vec()),
             None => self.disk.read(path).inspect(|_| _ = self.foreign.borrow_mut().insert(path.into())),
         }
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        let own = folder.strip_prefix(self.folder).map_err(|_| io::ErrorKind::NotFound)?;
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        let own = directory.strip_prefix(self.directory).map_err(|_| io::ErrorKind::NotFound)?;
         let below = self.files.range(own.to_path_buf()..).map(|(path, _)| path).take_while(|path| path.starts_with(own));
-        let mut all: BTreeSet<PathBuf> = below.filter(|path| path.parent() == Some(own)).map(|path| self.folder.join(path)).collect();
-        all.extend(self.disk.list(folder).unwrap_or_default());
+        let mut all: BTreeSet<PathBuf> = below.filter(|path| path.parent() == Some(own)).map(|path| self.directory.join(path)).collect();
+        all.extend(self.disk.list(directory).unwrap_or_default());
         Ok(all.into_iter().collect())
     }
 

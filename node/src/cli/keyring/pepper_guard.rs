@@ -24,9 +24,9 @@ impl PepperGuard {
         context: &CliContext,
         terminal: &mut Terminal<'_>,
     ) -> Result<(), CliError> {
-        let folder = match place {
+        let directory = match place {
             _ if purpose != KeyPurpose::Pepper => return Ok(()),
-            KeyringStore::Memory(_, folder) => folder,
+            KeyringStore::Memory(_, directory) => directory,
             KeyringStore::File(_) if self.drop_credentials.is_some() => return Ok(()),
             KeyringStore::File(_) => {
                 let help =
@@ -38,8 +38,8 @@ impl PepperGuard {
             }
         };
         let (disk, registry) = (context.world.disk(), ApiKeyRegistry::default());
-        if !disk.is_absent(&folder.join(RECORDS_FILE)) {
-            retry_while_in_use(|| RecordStore::read_shared(disk.clone(), folder, |record| registry.apply_records([record])))?;
+        if !disk.is_absent(&directory.join(RECORDS_FILE)) {
+            retry_while_in_use(|| RecordStore::read_shared(disk.clone(), directory, |record| registry.apply_records([record])))?;
         }
         let dependents = describe_dependents(&registry.keys_needing(&[id], context.world.wall_time()));
         let count = dependents.len();

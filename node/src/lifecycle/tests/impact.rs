@@ -363,8 +363,8 @@ async fn a_node_without_requests_says_so() {
 #[tokio::test]
 async fn a_draft_that_cannot_be_prepared_is_an_error() {
     let shop = Shop::start().await;
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("key.pem");
+    let directory = tempfile::tempdir().expect("a folder");
+    let file = directory.path().join("key.pem");
     shop.running.world().disk().replace(&file, b"no key").expect("a file");
     let draft = configuration(shop.endpoint, &[("secret = { env = \"SECRET\" }", &format!("public_key = {file:?}"))]);
     let error = judge(&shop.running.node, Arc::new(draft)).expect_err("a key that cannot be read");

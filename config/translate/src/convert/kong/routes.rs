@@ -47,7 +47,7 @@ impl Converter<'_> {
             // `/a` also takes `/ab`, which must not go to a later route.
             let start = rule.paths.start().to_string();
             let takes_more = |later: &Paths| match later.start().strip_prefix(&start) {
-                Some("") => !matches!(later, Paths::Folder(_) | Paths::Exact(_)),
+                Some("") => !matches!(later, Paths::Directory(_) | Paths::Exact(_)),
                 Some(rest) => !rest.starts_with('/'),
                 None => start.starts_with(later.start()),
             };
@@ -129,7 +129,7 @@ impl Converter<'_> {
                     }
                     (expression.paths, route.get("regex_priority").as_i64().unwrap_or(0))
                 }
-                None if strips && !path.ends_with('/') => (Paths::Folder(path.clone()), path.len() as i64),
+                None if strips && !path.ends_with('/') => (Paths::Directory(path.clone()), path.len() as i64),
                 None => (Paths::prefix(&path), path.len() as i64),
             };
             let mut keys: Keys = Keys::from_iter((!headers.is_empty()).then(|| ("headers", headers.clone().into())));
@@ -145,10 +145,10 @@ impl Converter<'_> {
             let has_own_path = policies.iter().any(|(key, _)| *key == "request.path") || service.is_none();
             keys.extend(policies.clone());
             let paths = match paths {
-                Paths::Folder(start) if has_own_path => Paths::prefix(&start),
+                Paths::Directory(start) if has_own_path => Paths::prefix(&start),
                 paths => paths,
             };
-            let base = if matches!(paths, Paths::Folder(_)) { base } else { None };
+            let base = if matches!(paths, Paths::Directory(_)) { base } else { None };
             let comments = [route.place.clone()].into_iter().chain(self.ledger.take_comments()).collect();
             let table = Table { comments, keys, closed: [closed.clone(), self.ledger.take_reasons()].concat(), ..Table::default() };
             let id = route.text("name").or_else(|| service?.text("name")).unwrap_or_else(|| path.clone());

@@ -27,9 +27,9 @@ impl<'a> Converter<'a> {
         let path_change =
             |keys: &Keys| keys.iter().filter(|(key, _)| ["request.path", "request.strip_prefix"].contains(key)).cloned().collect::<Keys>();
         let found = self
-            .folder(requests, root)
+            .directory(requests, root)
             .filter(|(_, change)| behind.as_ref().is_none_or(|(_, keys)| is_tried && path_change(keys) == *change));
-        let Some((folder, change)) = found else {
+        let Some((directory, change)) = found else {
             match behind {
                 Some(_) => self
                     .ledger
@@ -40,7 +40,7 @@ impl<'a> Converter<'a> {
         };
         self.ledger.differs(&root.origin, "a directory without an index counts as missing, as do names that begin with a dot");
         self.ledger.differs(&root.origin, "files have shoal's content types, and `application/octet-stream` in place of `default_type`");
-        let mut files = json!({ "folder": text(&folder) });
+        let mut files = json!({ "folder": text(&directory) });
         let index = self.index(requests, try_files, root, guards);
         if index != "index.html" {
             files["index"] = index.into();
@@ -74,8 +74,8 @@ impl<'a> Converter<'a> {
     }
 
     /// Converts `root` or `alias` into a directory, and the route keys that give the path of a file within it.
-    fn folder(&mut self, requests: &RequestSet<'a>, root: &Directive) -> Option<(String, Keys)> {
-        let mut folder = requests.resolve(root.arg(0));
+    fn directory(&mut self, requests: &RequestSet<'a>, root: &Directive) -> Option<(String, Keys)> {
+        let mut directory = requests.resolve(root.arg(0));
         let mut path = requests.path();
         if root.name() == "alias" {
             requests.location.scope.own().one("alias")?;
@@ -83,18 +83,18 @@ impl<'a> Converter<'a> {
                 .location
                 .start
                 .as_ref()
-                .map_or(Some(folder.clone()), |start| Some(format!("{folder}{}", path.strip_prefix(start)?)))?;
-            let is_folder = requests.location.start.is_some() && has_capture(&whole) && !has_capture(&folder);
-            let end = if is_folder {
-                folder.trim_end_matches('/').len()
+                .map_or(Some(directory.clone()), |start| Some(format!("{directory}{}", path.strip_prefix(start)?)))?;
+            let is_directory = requests.location.start.is_some() && has_capture(&whole) && !has_capture(&directory);
+            let end = if is_directory {
+                directory.trim_end_matches('/').len()
             } else {
                 whole[..whole.find("{rest}").or(whole.find("{g")).unwrap_or(whole.len())].rfind('/')?
             };
             path = format!("/{}", whole[end..].trim_start_matches('/'));
-            folder = whole[..end].into();
+            directory = whole[..end].into();
         }
         let change = self.target_keys(requests, root, &path, true)?;
-        (!folder.contains("$(") && !has_capture(&folder)).then_some((folder, change))
+        (!directory.contains("$(") && !has_capture(&directory)).then_some((directory, change))
     }
 
     /// Returns the content type that a location gives all its files, if any. With `types { }`, all files have the `default_type`, which
@@ -130,8 +130,9 @@ impl<'a> Converter<'a> {
         let name = index.filter(|index| !index.has_arg("index.html")).map_or("index.html", |index| index.arg(0));
         let start = requests.paths.start();
         let top = if start.ends_with('/') { start.into() } else { format!("{start}/") };
-        let folders: Vec<String> = [format!("{top}folder/"), top].into_iter().filter(|folder| requests.paths.contains(folder)).collect();
-        if folders.is_empty()
+        let directories: Vec<String> =
+            [format!("{top}folder/"), top].into_iter().filter(|directory| requests.paths.contains(directory)).collect();
+        if directories.is_empty()
             || try_files.is_some_and(|it| !it.args.iter().any(|tried| *tried == "$uri/" || *tried == format!("$uri/{name}")))
         {
             return "";
@@ -140,14 +141,14 @@ impl<'a> Converter<'a> {
         let own = requests.location.directive.map(|it| &it.origin);
         let exact =
             self.locations.iter().map(|it| it.paths.start().to_string()).filter(|path| path.starts_with(start) && path.ends_with(name));
-        let paths: Vec<String> = exact.chain(folders.iter().map(|folder| format!("{folder}{name}"))).collect();
+        let paths: Vec<String> = exact.chain(directories.iter().map(|directory| format!("{directory}{name}"))).collect();
         if paths.iter().all(|path| self.serves_alike(requests, path, root, guards)) {
             let below = |it: &Rc<Location<'a>>| format!("{}/{name}", it.paths.start().trim_end_matches('/'));
             let deeper: Vec<String> = self.locations.iter().map(below).filter(|path| path.starts_with(start)).collect();
-            let is_own_folder = |path: &str, all: &Self| {
+            let is_own_directory = |path: &str, all: &Self| {
                 all.location_of(&path[..path.len() - name.len()]).is_some_and(|it| it.directive.map(|it| &it.origin) == own)
             };
-            if deeper.iter().any(|path| is_own_folder(path, self) && !self.serves_alike(requests, path, root, guards)) {
+            if deeper.iter().any(|path| is_own_directory(path, self) && !self.serves_alike(requests, path, root, guards)) {
                 self.ledger.differs(&index.unwrap_or(root).origin, "a directory whose index belongs to another location counts as missing");
             }
             return name;

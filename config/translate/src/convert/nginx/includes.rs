@@ -35,13 +35,14 @@ pub(super) fn read(path: &Path, text: &str, source: &dyn ConfigSource) -> Result
     }
     let main = first.unwrap_or(path);
     let text = sections.get(main).map_or(text, String::as_str);
-    let mut reader = Reader { folder: main.parent().unwrap_or(Path::new("")), sections: &sections, source, size: 0, files: 0, serial: 0 };
+    let mut reader =
+        Reader { directory: main.parent().unwrap_or(Path::new("")), sections: &sections, source, size: 0, files: 0, serial: 0 };
     reader.file(main, text, 0)
 }
 
 struct Reader<'a> {
     /// The directory of the main file, against which relative names are resolved.
-    folder: &'a Path,
+    directory: &'a Path,
     /// The files in the output of `nginx -T`, by path. If there are any, the disk is not read.
     sections: &'a BTreeMap<PathBuf, String>,
     source: &'a dyn ConfigSource,
@@ -58,7 +59,7 @@ impl Reader<'_> {
             let message = format!("with its includes, it has more than {} MiB or {FILES_MAX} files", CONVERT_SIZE_MAX >> 20);
             return Err(ConvertError::too_large(message, "convert its servers in several parts"));
         }
-        let name = path.strip_prefix(self.folder).unwrap_or(path).display().to_string();
+        let name = path.strip_prefix(self.directory).unwrap_or(path).display().to_string();
         let directives = parse(&name, text, depth, &mut self.serial)?;
         self.with_includes(directives, depth)
     }
@@ -84,7 +85,7 @@ impl Reader<'_> {
     /// Returns the files that an `include` names. In a copy of nginx's directory, a path in `/etc/nginx` refers to the copied file.
     fn find(&self, written: &Path) -> Option<Vec<(PathBuf, String)>> {
         let copy = if self.sections.is_empty() { written.strip_prefix("/etc/nginx").ok() } else { None };
-        for path in copy.into_iter().chain([written]).map(|name| self.folder.join(name)) {
+        for path in copy.into_iter().chain([written]).map(|name| self.directory.join(name)) {
             let files = self.files_of(&path);
             // The file of this machine must not take the place of a copy that may not be read.
             let is_denied = || self.source.read(&path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
@@ -98,7 +99,7 @@ impl Reader<'_> {
     /// Returns the path and text of each file that matches `path`. Returns `None` if the file, or the directory of a pattern, is missing.
     fn files_of(&self, path: &Path) -> Option<Vec<(PathBuf, String)>> {
         let paths =
-            if is_pattern(path.strip_prefix(self.folder).unwrap_or(path).to_str()?) { self.matches(path)? } else { vec![path.into()] };
+            if is_pattern(path.strip_prefix(self.directory).unwrap_or(path).to_str()?) { self.matches(path)? } else { vec![path.into()] };
         let text = |path: &Path| match self.sections.is_empty() {
             true => self.source.read(path).ok().map(|content| String::from_utf8_lossy(&content).into_owned()),
             false => self.sections.get(path).cloned(),
@@ -109,17 +110,17 @@ impl Reader<'_> {
     /// Returns the paths that a pattern matches, in nginx's order. `None` if the directory before its first wildcard is missing, or if
     /// any directory cannot be read.
     fn matches(&self, pattern: &Path) -> Option<Vec<PathBuf>> {
-        let start = pattern
-            .ancestors()
-            .find(|start| *start == self.folder || !is_pattern(&start.strip_prefix(self.folder).unwrap_or(start).to_string_lossy()))?;
+        let start = pattern.ancestors().find(|start| {
+            *start == self.directory || !is_pattern(&start.strip_prefix(self.directory).unwrap_or(start).to_string_lossy())
+        })?;
         let mut found = vec![start.to_path_buf()];
         for segment in pattern.strip_prefix(start).ok()? {
             let name = NamePattern::new(segment.to_str()?)?;
-            for folder in std::mem::take(&mut found) {
-                match self.names_in(&folder) {
-                    Ok(_) if segment == ".." => found.push(folder.join(segment)),
-                    Ok(names) => found.extend(names.iter().filter(|it| name.matches(&it.to_string_lossy())).map(|it| folder.join(it))),
-                    Err(error) if folder != start && matches!(error.kind(), ErrorKind::NotADirectory | ErrorKind::NotFound) => {}
+            for directory in std::mem::take(&mut found) {
+                match self.names_in(&directory) {
+                    Ok(_) if segment == ".." => found.push(directory.join(segment)),
+                    Ok(names) => found.extend(names.iter().filter(|it| name.matches(&it.to_string_lossy())).map(|it| directory.join(it))),
+                    Err(error) if directory != start && matches!(error.kind(), ErrorKind::NotADirectory | ErrorKind::NotFound) => {}
                     Err(_) => return None,
                 }
                 if found.len() > FILES_MAX {
@@ -131,12 +132,12 @@ impl Reader<'_> {
         Some(found)
     }
 
-    fn names_in(&self, folder: &Path) -> io::Result<BTreeSet<OsString>> {
+    fn names_in(&self, directory: &Path) -> io::Result<BTreeSet<OsString>> {
         if !self.sections.is_empty() {
-            let below = self.sections.range(folder.to_path_buf()..).map_while(|(path, _)| path.strip_prefix(folder).ok());
+            let below = self.sections.range(directory.to_path_buf()..).map_while(|(path, _)| path.strip_prefix(directory).ok());
             return Ok(below.filter_map(|path| Some(path.iter().next()?.into())).collect());
         }
-        let paths = self.source.list(if folder.as_os_str().is_empty() { Path::new(".") } else { folder })?;
+        let paths = self.source.list(if directory.as_os_str().is_empty() { Path::new(".") } else { directory })?;
         Ok(paths.iter().filter_map(|path| Some(path.file_name()?.into())).collect())
     }
 }

@@ -149,9 +149,9 @@ fn before_rewrite(requests: &RequestSet<'_>, changed: &Paths, common: &Paths) ->
     };
     // An expression that searches for something with a dot finds it in the rest, which is the same in both paths.
     let searched = regex.trim_start_matches("(?i)").strip_prefix(".*").map(|it| it.trim_start_matches('?')).filter(|it| !it.contains("^/"));
-    let are_folders = old.ends_with('/') && new.ends_with('/');
-    let is_in_rest =
-        searched.is_some_and(|it| it.starts_with("\\.") || are_folders && it.starts_with("/\\.")) && !format!("{old}{new}").contains('.');
+    let are_directories = old.ends_with('/') && new.ends_with('/');
+    let is_in_rest = searched.is_some_and(|it| it.starts_with("\\.") || are_directories && it.starts_with("/\\."))
+        && !format!("{old}{new}").contains('.');
     let regex = match regex.strip_prefix(&escape(new)).filter(|rest| !rest.starts_with(['*', '+', '?', '{'])) {
         Some(rest) => format!("{}{rest}", escape(old)),
         None if is_in_rest => regex.clone(),

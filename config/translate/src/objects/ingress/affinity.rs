@@ -37,7 +37,7 @@ impl AffinityCookie {
         let end = written.find(|it: char| !it.is_ascii_alphanumeric() && !"/-_~.".contains(it)).unwrap_or(written.len());
         let (start, rest) = written.split_at(end);
         let ends_segment = rest.is_empty() || rest.starts_with("(/");
-        let own = if ends_segment { start } else { start.rsplit_once('/').map_or("", |(folder, _)| folder) };
+        let own = if ends_segment { start } else { start.rsplit_once('/').map_or("", |(directory, _)| directory) };
         let own = format!("/{}", own.trim_matches('/'));
         format!("Path={}; {}", self.path.as_ref().unwrap_or(&own), self.others)
     }

@@ -135,7 +135,7 @@ impl IngressTranslation<'_, '_> {
     fn add_redirects(&self, placement: &Placement<'_>, path: &IngressPath, behaviour: &Behaviour, part: &mut PartDraft) {
         let Placement { id, found, name, .. } = placement;
         let wants_https = behaviour.forces_https || behaviour.wants_https && name.facts.has_tls;
-        if wants_https && !path.path.starts_with(challenges::FOLDER) {
+        if wants_https && !path.path.starts_with(challenges::DIRECTORY) {
             part.routes.push(self.redirect(&format!("{id}-https"), &found.keys, json!({ "scheme": "https" })));
         }
         if let Some(keys) = &found.without_slash {

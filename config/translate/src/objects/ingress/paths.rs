@@ -139,10 +139,10 @@ impl PathMatch {
             found.problem = (!is_exact).then(|| MatchError::Regex { path: path.into() });
         } else if *kind == PathType::Exact {
             keys.set("match", format!("{host}{whole}"));
-        } else if let Some(folder) = whole.strip_suffix('/') {
-            keys.set("match", format!("{host}{folder}/**"));
-            let is_free = !folder.is_empty() && !cx.host_has_path(&written.host, &path[..path.len() - 1]);
-            found.without_slash = is_free.then(|| Table::default().with("match", format!("{host}{folder}")));
+        } else if let Some(directory) = whole.strip_suffix('/') {
+            keys.set("match", format!("{host}{directory}/**"));
+            let is_free = !directory.is_empty() && !cx.host_has_path(&written.host, &path[..path.len() - 1]);
+            found.without_slash = is_free.then(|| Table::default().with("match", format!("{host}{directory}")));
         } else {
             let mut matches = vec![format!("{host}{whole}/**").into()];
             if *kind == PathType::ImplementationSpecific {

@@ -159,7 +159,7 @@ impl Issuer {
     ) -> Arc<Self> {
         let verifier = TokenVerifier::new(policy.clone());
         let take = |source: &[u8]| KeySet::parse(source).map(|set| verifier.set_keys(source, set)).is_ok();
-        let file = setup.state_dir.map(|folder| SavedKeys::file(folder, name));
+        let file = setup.state_dir.map(|directory| SavedKeys::file(directory, name));
         let mut refresh = KeyRefresh::new(setup.now);
         let mut is_restored = false;
         if let Some(before) = setup.before.filter(|before| before.verifier.policy().keys == policy.keys) {

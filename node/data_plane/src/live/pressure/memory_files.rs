@@ -49,7 +49,7 @@ struct Cgroup {
     version: &'static CgroupVersion,
     /// The mount point of the cgroup file system. Parents above it cannot be seen.
     mount: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl MemoryFiles {
@@ -73,11 +73,11 @@ impl MemoryFiles {
             return None;
         }
         let cgroup = self.cgroup.as_ref()?;
-        let own_stat = stat(disk, &cgroup.folder);
+        let own_stat = stat(disk, &cgroup.directory);
         // The buffers of sockets count towards the limit in version 2, and callers that do not read fill them.
         let used = resident("RssAnon:").or_else(|| resident("VmRSS:"))?.saturating_add(number(&own_stat, "sock").unwrap_or(0));
-        let left = |(folder, limit): &(PathBuf, u64)| {
-            let all = if *folder == cgroup.folder { cgroup.used(&own_stat) } else { cgroup.used(&stat(disk, folder)) };
+        let left = |(directory, limit): &(PathBuf, u64)| {
+            let all = if *directory == cgroup.directory { cgroup.used(&own_stat) } else { cgroup.used(&stat(disk, directory)) };
             limit.saturating_sub(all.saturating_sub(used))
         };
         Some(MemoryReading { used, bound: self.limits.iter().map(left).min()? })
@@ -113,20 +113,20 @@ impl Cgroup {
         let in_mount = |(root, mount): (PathBuf, PathBuf)| {
             let below = Path::new(path).strip_prefix(root).ok().filter(|below| below.components().all(|part| part != Component::ParentDir));
             // If the path is not below what is mounted, a container has been given its own cgroup as the root.
-            (below.is_some(), Self { version, folder: below.map_or_else(|| mount.clone(), |below| mount.join(below)), mount })
+            (below.is_some(), Self { version, directory: below.map_or_else(|| mount.clone(), |below| mount.join(below)), mount })
         };
         // Of mounts that fit equally well, a later one may hide an earlier one.
         mounted.map(in_mount).max_by_key(|(contains_path, _)| *contains_path).map(|(_, cgroup)| cgroup)
     }
 
     fn limits(&self, disk: &dyn Disk) -> Vec<(PathBuf, u64)> {
-        let limit = |folder: &Path| {
-            let own = self.version.limits.iter().filter_map(|file| text(disk, &folder.join(file))?.trim().parse::<u64>().ok());
+        let limit = |directory: &Path| {
+            let own = self.version.limits.iter().filter_map(|file| text(disk, &directory.join(file))?.trim().parse::<u64>().ok());
             // Version 1 also tells the limits of parents that cannot be seen.
-            let inherited = (folder == self.folder).then(|| number(&stat(disk, folder), "hierarchical_memory_limit")).flatten();
-            own.chain(inherited).filter(|limit| (1..UNLIMITED_MIN).contains(limit)).min().map(|limit| (folder.to_path_buf(), limit))
+            let inherited = (directory == self.directory).then(|| number(&stat(disk, directory), "hierarchical_memory_limit")).flatten();
+            own.chain(inherited).filter(|limit| (1..UNLIMITED_MIN).contains(limit)).min().map(|limit| (directory.to_path_buf(), limit))
         };
-        self.folder.ancestors().take_while(|folder| folder.starts_with(&self.mount)).filter_map(limit).collect()
+        self.directory.ancestors().take_while(|directory| directory.starts_with(&self.mount)).filter_map(limit).collect()
     }
 
     fn used(&self, stat: &str) -> u64 {
@@ -138,8 +138,8 @@ fn text(disk: &dyn Disk, path: &Path) -> Option<String> {
     disk.read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn stat(disk: &dyn Disk, folder: &Path) -> String {
-    text(disk, &folder.join("memory.stat")).unwrap_or_default()
+fn stat(disk: &dyn Disk, directory: &Path) -> String {
+    text(disk, &directory.join("memory.stat")).unwrap_or_default()
 }
 
 /// Returns the number that follows `name` on the line of `text` that begins with that word, as in `memory.stat`.

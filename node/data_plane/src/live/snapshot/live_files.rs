@@ -91,8 +91,8 @@ impl LiveFiles {
             let disk = disk();
             for path in named.chain(gateway.config.allowances.private_paths()) {
                 let Ok(real) = disk.real_path(path) else { continue };
-                let folder = disk.real_path(&path.with_file_name(".")).ok().filter(|folder| real.parent() != Some(folder));
-                links.extend(folder.map(|folder| (path.to_path_buf(), folder)));
+                let directory = disk.real_path(&path.with_file_name(".")).ok().filter(|directory| real.parent() != Some(directory));
+                links.extend(directory.map(|directory| (path.to_path_buf(), directory)));
                 private.push(real);
             }
         }
@@ -118,7 +118,7 @@ impl LiveFiles {
     /// Whether the canonical path `real` below `root` belongs to the node's state, its configuration, or a key or secret file that the
     /// configuration names. Blocks.
     pub(crate) fn is_private(&self, real: &Path, root: &Path, disk: &dyn Disk) -> bool {
-        let mut near = self.links.iter().filter(|(_, folder)| folder.starts_with(root) || root.starts_with(folder));
+        let mut near = self.links.iter().filter(|(_, directory)| directory.starts_with(root) || root.starts_with(directory));
         self.private.iter().any(|private| real.starts_with(private))
             || near.any(|(link, _)| disk.real_path(link).is_ok_and(|it| it == real))
     }

@@ -116,12 +116,12 @@ impl ClusterNode {
         if !matches!(&*self.certificate_source(), CertificateSource::Cluster(_)) {
             return;
         }
-        let Some(folder) = self.node_config.state_dir.clone() else { return };
+        let Some(directory) = self.node_config.state_dir.clone() else { return };
         let store = self.store.clone();
         let disk = self.world.disk();
         let stamped = *self.file_stamp();
         let looked = offload(&*self.world, move || {
-            let stamp = disk.stamp(&folder.join(NODE_FILE)).ok();
+            let stamp = disk.stamp(&directory.join(NODE_FILE)).ok();
             // The content at the start is known. Opening the file without need could block a command of an operator.
             let changed = stamped.is_some() && stamp != stamped;
             // If an operator is writing at this moment, the next check reads the file.

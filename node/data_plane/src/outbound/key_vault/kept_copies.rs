@@ -33,8 +33,8 @@ struct StoredCopy {
     confirmed: u32,
 }
 
-pub(super) fn read(disk: &dyn Disk, folder: &Path) -> io::Result<Vec<(VaultSecret, SecretCopy)>> {
-    let content = match disk.read(&folder.join(FILE)) {
+pub(super) fn read(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<(VaultSecret, SecretCopy)>> {
+    let content = match disk.read(&directory.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         read => read?,
     };
@@ -48,11 +48,11 @@ pub(super) fn read(disk: &dyn Disk, folder: &Path) -> io::Result<Vec<(VaultSecre
     Ok(stored.secrets.into_iter().filter_map(copy).collect())
 }
 
-pub(super) fn write(disk: &dyn Disk, folder: &Path, copies: Vec<(VaultSecret, SecretCopy)>) -> io::Result<()> {
+pub(super) fn write(disk: &dyn Disk, directory: &Path, copies: Vec<(VaultSecret, SecretCopy)>) -> io::Result<()> {
     let stored = |(secret, SecretCopy { value, confirmed }): (VaultSecret, _)| {
         let confirmed = confirmed.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().try_into().unwrap_or(u32::MAX);
         (secret.to_string(), StoredCopy { value: value.reveal().to_string(), confirmed })
     };
     let stored = StoredCopies { format: FORMAT, secrets: copies.into_iter().map(stored).collect() };
-    disk.replace_secret(&folder.join(FILE), &serde_json::to_vec(&stored)?)
+    disk.replace_secret(&directory.join(FILE), &serde_json::to_vec(&stored)?)
 }

@@ -22,20 +22,20 @@ async fn server(responses: Vec<&'static str>) -> (String, Arc<Mutex<Vec<String>>
 }
 
 async fn api(responses: Vec<&'static str>) -> (KubernetesApi, Arc<Mutex<Vec<String>>>, tempfile::TempDir) {
-    let folder = tempfile::tempdir().expect("a folder");
-    let token = folder.path().join("token");
+    let directory = tempfile::tempdir().expect("a folder");
+    let token = directory.path().join("token");
     RealWorld::new().disk().replace(&token, b"first\n").expect("a file");
     let (url, requests) = server(responses).await;
-    let server = ApiServer { url: url.into(), token, ca: folder.path().join("ca.crt") };
-    (KubernetesApi::new(Arc::new(RealWorld::new()), server), requests, folder)
+    let server = ApiServer { url: url.into(), token, ca: directory.path().join("ca.crt") };
+    (KubernetesApi::new(Arc::new(RealWorld::new()), server), requests, directory)
 }
 
 #[tokio::test]
 async fn a_replaced_token_is_used_at_once() {
     let ok = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{}";
-    let (api, requests, folder) = api(vec![ok, ok]).await;
+    let (api, requests, directory) = api(vec![ok, ok]).await;
     api.get("/version").await.expect("an object");
-    RealWorld::new().disk().replace(&folder.path().join("token"), b"second").expect("a file");
+    RealWorld::new().disk().replace(&directory.path().join("token"), b"second").expect("a file");
     api.get("/version").await.expect("an object");
     let requests = requests.lock().expect("no panic");
     assert!(requests[0].contains("authorization: Bearer first\r\n") && requests[1].contains("authorization: Bearer second\r\n"));
@@ -45,11 +45,11 @@ async fn a_replaced_token_is_used_at_once() {
 async fn a_refusal_says_what_the_server_says() {
     let body = r#"{"kind":"Status","reason":"Forbidden","message":"secrets is forbidden"}"#;
     let response = format!("HTTP/1.1 403 Forbidden\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}", body.len());
-    let (api, _, folder) = api(vec![response.leak(), "hello\r\n\r\n"]).await;
+    let (api, _, directory) = api(vec![response.leak(), "hello\r\n\r\n"]).await;
     let refused = api.get("/api/v1/secrets").await.expect_err("no permission");
     assert_eq!(refused.to_string(), "the API server answers 403 Forbidden: secrets is forbidden");
     assert!(api.get("/").await.expect_err("no HTTP").to_string().starts_with("it does not speak HTTP"));
-    std::fs::remove_file(folder.path().join("token")).expect("it was there");
+    std::fs::remove_file(directory.path().join("token")).expect("it was there");
     assert!(api.get("/").await.expect_err("no token").to_string().contains("token cannot be used: No such file"));
 }
 
@@ -57,7 +57,7 @@ async fn a_refusal_says_what_the_server_says() {
 async fn a_watch_returns_events_as_they_come_and_ends_with_the_response() {
     let events = "{\"type\":\"ADDED\",\"object\":{\"a\":1}}\n{\"type\":\"BOOKMARK\",\"object\":{}}\n";
     let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{events}", events.len());
-    let (api, _, _folder) = api(vec![response.leak()]).await;
+    let (api, _, _directory) = api(vec![response.leak()]).await;
     let slices = Collection { path: "/apis/discovery.k8s.io/v1/endpointslices".into(), selector: None, only_metadata: false };
     let mut watch = api.watch(&slices, "5", Duration::from_secs(60)).await.expect("a watch");
     let within = Duration::from_secs(1);
@@ -92,7 +92,7 @@ async fn a_version_that_is_too_old_is_followed_by_another_list_of_all_pages() {
         list("7", "more", &slice("a", "10.0.0.3")),
         list("7", "", &slice("c", "10.0.0.4")),
     ];
-    let (api, requests, _folder) = api(responses).await;
+    let (api, requests, _directory) = api(responses).await;
     let (sender, mut pods) = tokio::sync::watch::channel(None);
     let orders = config::KubernetesService { namespace: "shop".into(), name: "orders".into() };
     let mut watch = service_watch::ServiceWatch::new(api.world.clone(), api.server.clone(), orders, sender, Arc::default(), Arc::default());

@@ -175,7 +175,7 @@ fn file_in_import_cycle(set: &[u8]) -> Result<Option<String>, Malformed> {
 }
 
 fn compile(files: &[PathBuf], include: &[PathBuf], read: ReadFile<'_>) -> Result<Definitions, DefinitionError> {
-    let mut sources = SourceReader { read, listed: files, folders: include.to_vec(), files: HashMap::new(), paths: HashMap::new() };
+    let mut sources = SourceReader { read, listed: files, directories: include.to_vec(), files: HashMap::new(), paths: HashMap::new() };
     let names = files.iter().map(|path| sources.add_listed(path)).collect::<Result<Vec<_>, _>>()?;
     let SourceReader { files, paths, .. } = sources;
     let mut resolver = ChainFileResolver::new();
@@ -193,7 +193,7 @@ struct SourceReader<'a> {
     read: ReadFile<'a>,
     /// The `.proto` files that the configuration names.
     listed: &'a [PathBuf],
-    folders: Vec<PathBuf>,
+    directories: Vec<PathBuf>,
     files: HashMap<String, File>,
     paths: HashMap<String, PathBuf>,
 }
@@ -201,10 +201,10 @@ struct SourceReader<'a> {
 impl SourceReader<'_> {
     /// Adds a file that the configuration names, and returns the name by which others import it.
     fn add_listed(&mut self, path: &Path) -> Result<String, DefinitionError> {
-        let below = self.folders.iter().find_map(|folder| path.strip_prefix(folder).ok());
+        let below = self.directories.iter().find_map(|directory| path.strip_prefix(directory).ok());
         let name = below.or_else(|| path.file_name().map(Path::new)).unwrap_or(path).to_string_lossy().replace('\\', "/");
-        if let Some(folder) = path.parent().filter(|folder| !self.folders.iter().any(|known| known == folder)) {
-            self.folders.push(folder.to_path_buf());
+        if let Some(directory) = path.parent().filter(|directory| !self.directories.iter().any(|known| known == directory)) {
+            self.directories.push(directory.to_path_buf());
         }
         let content = (self.read)(path).map_err(|error| DefinitionError::in_file(path, unreadable(&error)))?;
         self.add(&name, path, content)?;
@@ -234,17 +234,17 @@ impl SourceReader<'_> {
     fn unparsed(&self, error: &Error) -> DefinitionError {
         let mut error = located(error, &self.paths);
         if error.message.ends_with("found 'edition'") {
-            let mut folders = self.folders.clone();
-            for folder in self.listed.iter().filter_map(|file| file.parent()) {
-                if !folders.iter().any(|known| known == folder) {
-                    folders.push(folder.to_path_buf());
+            let mut directories = self.directories.clone();
+            for directory in self.listed.iter().filter_map(|file| file.parent()) {
+                if !directories.iter().any(|known| known == directory) {
+                    directories.push(directory.to_path_buf());
                 }
             }
             let shown = |path: &PathBuf| if path.as_os_str().is_empty() { ".".to_string() } else { path.display().to_string() };
-            let folders: String = folders.iter().map(|folder| format!(" -I {}", shown(folder))).collect();
+            let directories: String = directories.iter().map(|directory| format!(" -I {}", shown(directory))).collect();
             let files = self.listed.iter().map(shown).collect::<Vec<_>>().join(" ");
             error.message = format!(
-                "files with an `edition` have to be compiled first: run `protoc --include_imports{folders} -o api.binpb {files}`, and write \
+                "files with an `edition` have to be compiled first: run `protoc --include_imports{directories} -o api.binpb {files}`, and write \
                  descriptor_set = \"api.binpb\" in place of `proto` and `include`"
             );
         }
@@ -257,7 +257,7 @@ impl SourceReader<'_> {
         if name.starts_with(WELL_KNOWN) && GoogleFileResolver::new().open_file(name).is_ok() {
             return Ok(None);
         }
-        for path in self.folders.iter().map(|folder| folder.join(name)) {
+        for path in self.directories.iter().map(|directory| directory.join(name)) {
             match (self.read)(&path) {
                 Ok(content) => return Ok(Some((path, content))),
                 Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}

@@ -122,7 +122,7 @@ async fn respond(
         }
     };
     match found.map_err(Rejection::File)? {
-        Found::Folder => {
+        Found::Directory => {
             let location = redirect::location_header(redirect::with_one_slash(&format!("{}/", checked.path.text)), true, checked)?;
             Ok(redirect::response(301, location))
         }

@@ -136,15 +136,15 @@ pub(in crate::request) fn begin<'a>(
     hooks: &mut impl AdmitHooks,
 ) -> Result<(), EarlyAnswer<'a>> {
     checked.login_cookies = LoginCookies::take(&mut parts.headers);
-    let (folder, page) = match checked.path.text.rsplit_once('/') {
-        Some((folder, "start")) => (folder, LoginPath::Start),
-        Some((folder, "callback")) => (folder, LoginPath::Callback),
-        Some((folder, "logout")) => (folder, LoginPath::Logout),
-        Some((folder, "done")) => (folder, LoginPath::Done),
-        Some((folder, "backchannel")) => (folder, LoginPath::Backchannel),
+    let (directory, page) = match checked.path.text.rsplit_once('/') {
+        Some((directory, "start")) => (directory, LoginPath::Start),
+        Some((directory, "callback")) => (directory, LoginPath::Callback),
+        Some((directory, "logout")) => (directory, LoginPath::Logout),
+        Some((directory, "done")) => (directory, LoginPath::Done),
+        Some((directory, "backchannel")) => (directory, LoginPath::Backchannel),
         _ => return Ok(()),
     };
-    let of_path = logins.all().filter(|used| *used.login.policy.path == *folder);
+    let of_path = logins.all().filter(|used| *used.login.policy.path == *directory);
     let mut found: Vec<_> = of_path.filter_map(|used| Some((serves(used, &checked.path.text, checked, parts, arrival)?, used))).collect();
     if found.is_empty() {
         return Ok(());

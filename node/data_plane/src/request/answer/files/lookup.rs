@@ -16,7 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cluster::{Disk, DiskFile, FileStamp};
-use config::{Allowances, FileFolder, Route, content_type_of, percent};
+use config::{Allowances, FileDirectory, Route, content_type_of, percent};
 use std::{
     cell::Cell,
     io::{self, ErrorKind},
@@ -61,7 +61,7 @@ pub(super) enum Found {
     /// The opened file, and what its name adds to the request path: a file extension, or the name of the index file.
     File(OpenFile, String),
     /// A directory with an index file, whose relative links need a slash at the end of the caller's path.
-    Folder,
+    Directory,
 }
 
 pub(super) struct OpenFile {
@@ -75,18 +75,18 @@ pub(super) struct OpenFile {
 impl FileSearch {
     /// Blocks.
     pub(super) fn find(&self) -> Result<Found, FileRefusal> {
-        let folder = self.route.files.as_ref().ok_or(FileRefusal::Missing)?;
-        let root = self.disk.real_path(&folder.folder).map_err(|_| FileRefusal::Missing)?;
-        self.find_by(folder, &|name| self.open(&folder.folder, &root, name))
+        let directory = self.route.files.as_ref().ok_or(FileRefusal::Missing)?;
+        let root = self.disk.real_path(&directory.directory).map_err(|_| FileRefusal::Missing)?;
+        self.find_by(directory, &|name| self.open(&directory.directory, &root, name))
     }
 
     /// Returns what [`Self::find`] would, or `None` if that needs the disk. Never blocks.
     pub(super) fn find_cached(&self) -> Option<Result<Found, FileRefusal>> {
-        let folder = self.route.files.as_ref()?;
+        let directory = self.route.files.as_ref()?;
         let needs_disk = Cell::new(false);
-        let found = self.find_by(folder, &|name| {
-            self.open_again(&folder.folder, name).ok_or_else(|| {
-                if !self.disk.cached_real_path(&folder.folder.join(name)).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+        let found = self.find_by(directory, &|name| {
+            self.open_again(&directory.directory, name).ok_or_else(|| {
+                if !self.disk.cached_real_path(&directory.directory.join(name)).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
                     needs_disk.set(true);
                 }
                 ErrorKind::NotFound.into()
@@ -95,14 +95,14 @@ impl FileSearch {
         (!needs_disk.get()).then_some(found)
     }
 
-    fn find_by(&self, folder: &FileFolder, open: Open<'_>) -> Result<Found, FileRefusal> {
+    fn find_by(&self, directory: &FileDirectory, open: Open<'_>) -> Result<Found, FileRefusal> {
         let name = file_name(&self.path).ok_or(FileRefusal::Missing)?;
         let open = |name: &str| self.open_best(open, name);
         let index = || {
-            let index = folder.index.as_ref().ok_or(ErrorKind::NotFound)?;
+            let index = directory.index.as_ref().ok_or(ErrorKind::NotFound)?;
             let file = open(Path::new(&name).join(&**index).to_str().unwrap_or_default())?;
             Ok(if self.may_add_slash {
-                Found::Folder
+                Found::Directory
             } else {
                 Found::File(file, format!("{}{index}", if self.path.ends_with('/') { "" } else { "/" }))
             })
@@ -111,7 +111,7 @@ impl FileSearch {
         let is_there = |found: &io::Result<Found>| found.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::PermissionDenied);
         let with_endings = |error: io::Error| match error.kind() {
             ErrorKind::PermissionDenied => Err(error),
-            _ => folder.endings.iter().map(|ending| with_ending(ending)).find(is_there).unwrap_or(Err(error)),
+            _ => directory.endings.iter().map(|ending| with_ending(ending)).find(is_there).unwrap_or(Err(error)),
         };
         let found = match (!self.path.ends_with('/')).then(|| with_ending("").or_else(with_endings)) {
             Some(Err(error)) if error.kind() == ErrorKind::IsADirectory => index(),
@@ -119,8 +119,8 @@ impl FileSearch {
             Some(found) => found,
         };
         // A script that gets a page in place of 404 fails in ways that are hard to read.
-        let is_page = || folder.fallback_for_all || content_type_of(&name).is_none_or(|kind| kind.starts_with("text/html"));
-        match (found.map_err(refusal), &folder.fallback) {
+        let is_page = || directory.fallback_for_all || content_type_of(&name).is_none_or(|kind| kind.starts_with("text/html"));
+        match (found.map_err(refusal), &directory.fallback) {
             (Err(FileRefusal::Missing), Some(fallback)) if is_page() => {
                 open(fallback).map(|file| Found::File(file, String::new())).map_err(refusal)
             }
@@ -139,22 +139,22 @@ impl FileSearch {
         Ok(compressed.unwrap_or(original))
     }
 
-    fn key(&self, folder: &Path, name: &str) -> CacheKey {
-        KeyWriter::without_secret().add(self.route.id.as_str()).add(folder.as_os_str().as_encoded_bytes()).add(name).finish()
+    fn key(&self, directory: &Path, name: &str) -> CacheKey {
+        KeyWriter::without_secret().add(self.route.id.as_str()).add(directory.as_os_str().as_encoded_bytes()).add(name).finish()
     }
 
     /// Opens a file that has recently passed the checks of [`Self::open`], if nothing has changed.
-    fn open_again(&self, folder: &Path, name: &str) -> Option<OpenFile> {
-        let checked = self.files.recent.get(&self.key(folder, name)).filter(|checked| self.now < checked.checked_at + CHECKED_FOR)?;
+    fn open_again(&self, directory: &Path, name: &str) -> Option<OpenFile> {
+        let checked = self.files.recent.get(&self.key(directory, name)).filter(|checked| self.now < checked.checked_at + CHECKED_FOR)?;
         let real = |path: &Path| self.disk.cached_real_path(path).ok();
-        if checked.has_link && (real(&folder.join(name))? != checked.real || !checked.real.starts_with(real(folder)?)) {
+        if checked.has_link && (real(&directory.join(name))? != checked.real || !checked.real.starts_with(real(directory)?)) {
             return None;
         }
         let (file, stamp) = self.disk.open_cached(&checked.real).ok()?;
         (stamp == checked.stamp).then(|| OpenFile { file, content_type: checked.content_type, checked, coding: None })
     }
 
-    fn open(&self, folder: &Path, root: &Path, name: &str) -> io::Result<OpenFile> {
+    fn open(&self, directory: &Path, root: &Path, name: &str) -> io::Result<OpenFile> {
         let real = self.disk.real_path(&root.join(name)).map_err(|_| ErrorKind::NotFound)?;
         // The folder of a document may have become a link since the document was checked.
         let is_allowed = |document| self.allowances.check_path(document, &real, &|path| self.disk.real_path(path)).is_ok();
@@ -163,7 +163,7 @@ impl FileSearch {
             return Err(ErrorKind::NotFound.into());
         }
         let (file, stamp) = self.disk.open_to_serve(&real)?;
-        if !is_as_stored(root, name, |path| self.disk.stamp(path).is_ok(), |folder| self.disk.list(folder)) {
+        if !is_as_stored(root, name, |path| self.disk.stamp(path).is_ok(), |directory| self.disk.list(directory)) {
             return Err(ErrorKind::NotFound.into());
         }
         let mut content = (stamp.length <= PIECE_MAX).then(|| vec![0; stamp.length as usize]);
@@ -176,7 +176,7 @@ impl FileSearch {
         };
         let date = || httpdate::fmt_http_date(UNIX_EPOCH + stamp.modified.min(self.wall)).try_into().expect("a date is a value");
         let checked = Arc::new(CheckedFile {
-            has_link: !std::path::absolute(folder.join(name)).is_ok_and(|named| named == real),
+            has_link: !std::path::absolute(directory.join(name)).is_ok_and(|named| named == real),
             real,
             stamp,
             version,
@@ -187,7 +187,7 @@ impl FileSearch {
             checked_at: self.now,
         });
         if file.local().is_some() && stamp.changed + SETTLED_AFTER < self.wall {
-            self.files.recent.insert(self.key(folder, name), checked.clone());
+            self.files.recent.insert(self.key(directory, name), checked.clone());
         }
         Ok(OpenFile { file, checked, content_type, coding: None })
     }
@@ -222,9 +222,9 @@ fn refusal(error: io::Error) -> FileRefusal {
     }
 }
 
-pub(super) fn wanted(folder: &FileFolder, path: &str) -> Option<PathBuf> {
-    let named = folder.folder.join(file_name(path)?);
-    Some(if path.ends_with('/') { named.join(&**folder.index.as_ref()?) } else { named })
+pub(super) fn wanted(directory: &FileDirectory, path: &str) -> Option<PathBuf> {
+    let named = directory.directory.join(file_name(path)?);
+    Some(if path.ends_with('/') { named.join(&**directory.index.as_ref()?) } else { named })
 }
 
 /// Returns the file path for a request path, relative to the route's directory. `None` if a segment is a dotfile other than `.well-known`,

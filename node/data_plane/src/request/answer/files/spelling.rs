@@ -16,14 +16,14 @@ pub(super) fn is_as_stored(
     exists: impl Fn(&Path) -> bool,
     list: impl Fn(&Path) -> io::Result<Vec<PathBuf>>,
 ) -> bool {
-    let mut folder = root.to_path_buf();
+    let mut directory = root.to_path_buf();
     for segment in Path::new(name).iter() {
-        let named = folder.join(segment);
-        let may_ignore_case = segment.to_str().and_then(in_another_case).is_some_and(|other| exists(&folder.join(other)));
-        if may_ignore_case && !list(&folder).is_ok_and(|entries| entries.contains(&named)) {
+        let named = directory.join(segment);
+        let may_ignore_case = segment.to_str().and_then(in_another_case).is_some_and(|other| exists(&directory.join(other)));
+        if may_ignore_case && !list(&directory).is_ok_and(|entries| entries.contains(&named)) {
             return false;
         }
-        folder = named;
+        directory = named;
     }
     true
 }
@@ -41,8 +41,8 @@ mod tests {
 
     const STORED: [&str; 6] = ["/www/private", "/www/private/a.txt", "/www/README", "/www/2024", "/www/2024/Ab", "/www/ключ"];
 
-    fn list(folder: &Path) -> io::Result<Vec<PathBuf>> {
-        Ok(STORED.into_iter().map(PathBuf::from).filter(|path| path.parent() == Some(folder)).collect())
+    fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
+        Ok(STORED.into_iter().map(PathBuf::from).filter(|path| path.parent() == Some(directory)).collect())
     }
 
     #[test]
@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn a_disk_that_tells_cases_apart_is_not_listed() {
         let exists = |path: &Path| STORED.iter().any(|stored| Path::new(stored) == path);
-        assert!(is_as_stored(Path::new("/www"), "private/a.txt", exists, |folder| panic!("{folder:?} is listed")));
+        assert!(is_as_stored(Path::new("/www"), "private/a.txt", exists, |directory| panic!("{directory:?} is listed")));
     }
 
     #[test]

@@ -78,8 +78,8 @@ impl fmt::Display for StorageError {
                 write!(f, "the body is larger than `upload_space` of [node] ({space}); raise that, or turn `buffer_uploads` off")
             }
             Self::SpaceUsed(space) => write!(f, "other uploads leave too little of `upload_space` of [node] ({space})"),
-            Self::NotCreated(folder, error) => {
-                write!(f, "no file can be created in {} (`upload_dir` of [node]): {error}", folder.display())
+            Self::NotCreated(directory, error) => {
+                write!(f, "no file can be created in {} (`upload_dir` of [node]): {error}", directory.display())
             }
             Self::NotWritten(error) => write!(f, "a file in `upload_dir` of [node] cannot be written: {error}"),
         }
@@ -108,8 +108,8 @@ impl UploadFile {
         if node.upload_space.0 == 0 {
             return Err(StorageError::TurnedOff);
         }
-        let (disk, folder) = (world.disk(), node.upload_dir.clone());
-        let file = storage.in_time(&*world, move || disk.create_unnamed(&folder)).await;
+        let (disk, directory) = (world.disk(), node.upload_dir.clone());
+        let file = storage.in_time(&*world, move || disk.create_unnamed(&directory)).await;
         let file = file.map_err(|error| StorageError::NotCreated(node.upload_dir.clone(), error))?;
         let created = Self { file: Some(file.into()), length: 0, space: node.upload_space, storage, world };
         if created.storage.used().saturating_add(declared) > created.space.0 { Err(created.lack_of_space(declared)) } else { Ok(created) }

@@ -6,7 +6,7 @@ use crate::cli::{
     admin_client::{AdminClient, SendFailure},
     error,
 };
-use api::documents::{ChangeReport, DocumentOutcome, Folder, ListedDocument, NO_REVISION};
+use api::documents::{ChangeReport, Directory, DocumentOutcome, ListedDocument, NO_REVISION};
 use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -40,14 +40,14 @@ pub(super) fn apply(args: &ApplyArgs, context: &CliContext, terminal: &mut Termi
     if args.expect.as_deref().is_some_and(|expected| expected != AS_EXPORTED) {
         return Err(CliError::usage("a directory has several documents", format!("write --expect {AS_EXPORTED}")));
     }
-    let mut folder = read(&args.draft, &args.change.node.admin, context, terminal)?;
-    if folder.documents.is_empty() && folder.remove.is_empty() {
+    let mut directory = read(&args.draft, &args.change.node.admin, context, terminal)?;
+    if directory.documents.is_empty() && directory.remove.is_empty() {
         writeln!(terminal.err, "{INDEX} lists no document, so nothing was changed")?;
         return Ok(Exit::Ok);
     }
-    let mut expected = std::mem::take(&mut folder.expect);
+    let mut expected = std::mem::take(&mut directory.expect);
     expected.retain(|_, _| args.expect.is_some());
-    args.make(Target::Folder(folder), &expected, context, terminal)
+    args.make(Target::Directory(directory), &expected, context, terminal)
 }
 
 /// Prints how the documents of a directory differ from those served. Returns whether there is no difference.
@@ -63,7 +63,7 @@ pub(super) fn diff(args: &DiffArgs, context: &CliContext, terminal: &mut Termina
 
 /// Reads the configuration documents of a directory with the revisions that they were exported at, and names those of the cluster that the
 /// directory lacks.
-fn read(args: &DraftArgs, admin: &AdminClient, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Folder, CliError> {
+fn read(args: &DraftArgs, admin: &AdminClient, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Directory, CliError> {
     if args.name.is_some() {
         return Err(CliError::usage("a directory has several documents", format!("remove --name; {INDEX} names them")));
     }
@@ -77,21 +77,21 @@ fn read(args: &DraftArgs, admin: &AdminClient, context: &CliContext, terminal: &
     let index: BTreeMap<Arc<str>, IndexEntry> =
         toml::from_str(::config::strip_bom(&text)).map_err(|error| unreadable(error.to_string()))?;
 
-    let mut folder = Folder { documents: BTreeMap::new(), remove: Vec::new(), expect: BTreeMap::new() };
+    let mut directory = Directory { documents: BTreeMap::new(), remove: Vec::new(), expect: BTreeMap::new() };
     // The files and folders at the top that have a part of a listed document.
     let mut used = BTreeSet::from([OsString::from(INDEX)]);
     let top = |path: &Path| path.components().find(|part| matches!(part, Component::Normal(_))).map(|part| part.as_os_str().to_owned());
     for (name, entry) in index {
-        folder.expect.insert(name.clone(), entry.revision.unwrap_or(NO_REVISION.into()));
+        directory.expect.insert(name.clone(), entry.revision.unwrap_or(NO_REVISION.into()));
         used.extend(entry.file.as_deref().and_then(top));
         if entry.remove {
-            folder.remove.push(name);
+            directory.remove.push(name);
             continue;
         }
         let main = entry.file.ok_or_else(|| unreadable(format!("[{name}] has neither `file` nor `remove = true`")))?;
         let (_, content) = DraftArgs { file: args.file.join(&main), name: Some(name.to_string()) }.pack(context, terminal)?;
         used.extend(content.files.keys().filter_map(|path| top(&main.with_file_name(&**path))));
-        folder.documents.insert(name, content);
+        directory.documents.insert(name, content);
     }
 
     let disk = context.world.disk();
@@ -104,19 +104,19 @@ fn read(args: &DraftArgs, admin: &AdminClient, context: &CliContext, terminal: &
     }
     for listed in admin.fetch_all::<ListedDocument>(DOCUMENTS, context)?.content {
         let name = listed.summary.document;
-        if !folder.expect.contains_key(&name) {
+        if !directory.expect.contains_key(&name) {
             writeln!(terminal.err, "{name} is not in the directory and stays as it is; an entry with `remove = true` removes it")?;
         }
     }
-    Ok(folder)
+    Ok(directory)
 }
 
 /// Returns the request that applies a directory of configuration documents. After a dry run, it requires each document to still be at the
 /// revision that the dry run has found.
-pub(super) fn expecting(folder: &Folder, dry_run: Option<&ChangeReport>) -> Folder {
+pub(super) fn expecting(directory: &Directory, dry_run: Option<&ChangeReport>) -> Directory {
     let found = dry_run.into_iter().flat_map(|report| report.documents.iter().flatten());
     let expect = found.map(|it| (it.document.clone(), it.served_revision().unwrap_or(NO_REVISION).into())).collect();
-    Folder { expect, ..folder.clone() }
+    Directory { expect, ..directory.clone() }
 }
 
 pub(super) fn of_earlier_release(failure: SendFailure) -> CliError {

@@ -13,7 +13,7 @@ use std::{
 /// The extension of a backup that lacks something of an earlier one. No release takes such a file for the latest.
 pub(super) const INCOMPLETE: &str = "incomplete";
 
-pub(super) struct BackupFolder(Vec<BackupFile>);
+pub(super) struct BackupDirectory(Vec<BackupFile>);
 
 pub(super) struct BackupFile {
     pub(super) path: PathBuf,
@@ -39,14 +39,14 @@ impl BackupFile {
     }
 }
 
-impl BackupFolder {
+impl BackupDirectory {
     /// Returns `None` if there is no directory at this path.
-    pub(super) fn read(disk: &dyn Disk, folder: &Path) -> Result<Option<Self>, CliError> {
-        match disk.list(folder) {
-            _ if folder == Path::new(STREAM) => Ok(None),
+    pub(super) fn read(disk: &dyn Disk, directory: &Path) -> Result<Option<Self>, CliError> {
+        match disk.list(directory) {
+            _ if directory == Path::new(STREAM) => Ok(None),
             Ok(paths) => Ok(Some(Self::of(paths))),
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
-            Err(error) => Err(refused(format!("{} cannot be read: {error}", folder.display()))),
+            Err(error) => Err(refused(format!("{} cannot be read: {error}", directory.display()))),
         }
     }
 
@@ -87,13 +87,13 @@ mod tests {
             "shoal-a-20270102T020000Z.incomplete",
             "shoal-a-20990101T020000Z.backup",
         ];
-        let folder = BackupFolder::of(names.map(PathBuf::from).into());
+        let directory = BackupDirectory::of(names.map(PathBuf::from).into());
         let now = parse_time("2027-01-02T03:00:00Z").expect("a time");
         let day = Duration::from_secs(86_400);
         assert_eq!(
-            [Some("a"), Some("a-b"), Some("c"), None].map(|node| folder.recent(node, day, now).is_none()),
+            [Some("a"), Some("a-b"), Some("c"), None].map(|node| directory.recent(node, day, now).is_none()),
             [true, false, true, false]
         );
-        assert_eq!(folder.newest_first(Some("a")).count(), 2);
+        assert_eq!(directory.newest_first(Some("a")).count(), 2);
     }
 }

@@ -5,36 +5,36 @@ use crate::{
     admin::{AdminBody, AdminError, AdminRequest, AdminResult},
     documents::{ChangeRequest, DocumentEdit, Expectation},
 };
-use api::documents::{ChangeReport, Folder, NO_REVISION};
+use api::documents::{ChangeReport, Directory, NO_REVISION};
 use config::AdminRole;
 
-pub(in crate::admin) const FOLDER_BODY_MAX: usize = 128 << 20;
+pub(in crate::admin) const DIRECTORY_BODY_MAX: usize = 128 << 20;
 
 impl AdminRequest<'_> {
-    pub(in crate::admin) fn apply_folder(self) -> AdminResult<ChangeReport> {
-        Ok(self.pending(self.with_folder(options::read(self.query, options::ALL)?)?))
+    pub(in crate::admin) fn apply_directory(self) -> AdminResult<ChangeReport> {
+        Ok(self.pending(self.with_directory(options::read(self.query, options::ALL)?)?))
     }
 
     /// Shows what a change of several configuration documents would do, as a dry run for operators who may only read. At a node that is
     /// configured from local files, the first documents of a cluster are compared with those files.
-    pub(in crate::admin) fn diff_folder(self) -> AdminResult<ChangeReport> {
+    pub(in crate::admin) fn diff_directory(self) -> AdminResult<ChangeReport> {
         let documents = self.documents()?;
         let replaces_files = !documents.is_source() && documents.current().contents.is_empty();
         let is_of_viewer = !self.operator.has(AdminRole::ConfigAdmin) || replaces_files && self.operator.documents.is_some();
-        let request = self.with_folder(options::read(self.query, &["impact"])?)?;
+        let request = self.with_directory(options::read(self.query, &["impact"])?)?;
         let confinement = if replaces_files { None } else { request.confinement };
         Ok(self.pending(ChangeRequest { dry_run: true, replaces_files, is_of_viewer, confinement, ..request }))
     }
 
-    fn with_folder(&self, mut request: ChangeRequest) -> Result<ChangeRequest, AdminError> {
+    fn with_directory(&self, mut request: ChangeRequest) -> Result<ChangeRequest, AdminError> {
         let invalid = |detail: String| AdminError::InvalidBody { detail };
         if !matches!(self.body, AdminBody::Whole(_)) {
-            return Err(invalid(format!("one change has at most {} MiB of JSON; apply fewer documents at once", FOLDER_BODY_MAX >> 20)));
+            return Err(invalid(format!("one change has at most {} MiB of JSON; apply fewer documents at once", DIRECTORY_BODY_MAX >> 20)));
         }
         let form = "send {\"documents\": {\"NAME\": {\"main\": \"a.toml\", \"files\": {\"a.toml\": \"…\"}}}} with at least one document";
-        let folder = super::read_object::<Folder>(self.json_within(FOLDER_BODY_MAX)?)
-            .filter(|folder| folder.documents.len() + folder.remove.len() > 0);
-        let Folder { documents, remove, mut expect } = folder.ok_or_else(|| invalid(form.into()))?;
+        let directory = super::read_object::<Directory>(self.json_within(DIRECTORY_BODY_MAX)?)
+            .filter(|directory| directory.documents.len() + directory.remove.len() > 0);
+        let Directory { documents, remove, mut expect } = directory.ok_or_else(|| invalid(form.into()))?;
 
         let current = self.documents()?.current();
         if let Some(name) = remove.iter().find(|name| documents.contains_key(*name)) {

@@ -13,9 +13,9 @@ use std::{
 const REMOVE_ATTEMPTS: usize = 3;
 
 /// The demo's temporary directory, which only its user can read. It is removed when this is dropped.
-pub(super) struct DemoFolder(PathBuf);
+pub(super) struct DemoDirectory(PathBuf);
 
-impl DemoFolder {
+impl DemoDirectory {
     pub(super) fn create(context: &CliContext) -> Result<Self, CliError> {
         let parent = context.environment.get("TMPDIR").filter(|parent| !parent.is_empty()).map_or("/tmp", String::as_str);
         let path = Path::new(parent).join(format!("shoal-demo-{:08x}", context.world.random_u64() as u32));
@@ -44,7 +44,7 @@ impl DemoFolder {
     }
 }
 
-impl Drop for DemoFolder {
+impl Drop for DemoDirectory {
     fn drop(&mut self) {
         let _ = (0..REMOVE_ATTEMPTS).any(|_| remove_dir_all(&self.0).is_ok());
     }

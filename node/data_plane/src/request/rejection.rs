@@ -1,4 +1,4 @@
-//! The list of errors that shoal itself answers with. This is the only place that gives them a status.
+//! The list of errors that shoal itself answers with. Only this module gives them a status.
 //!
 //! `protocol/error_codes.rs` explains the error codes.
 
@@ -9,6 +9,7 @@ mod client_form;
 mod credential_refusal;
 mod cut_response;
 mod file_refusal;
+mod kinds;
 mod login_refusal;
 mod of_errors;
 mod operation_refusal;
@@ -21,6 +22,7 @@ pub use credential_refusal::CredentialRefusal;
 use credential_refusal::REVOKED_CERTIFICATE;
 pub(crate) use cut_response::{CALLER_GONE, ResponseCut, caller_gone_status, response_error_code};
 pub(crate) use file_refusal::FileRefusal;
+use kinds::{GrpcCode, RejectionKind, shape};
 pub(crate) use login_refusal::LoginRefusal;
 pub(super) use login_refusal::{help_line, notice_page, plain_page, signed_out};
 pub(crate) use operation_refusal::OperationRefusal;
@@ -41,7 +43,7 @@ use crate::{
         admit::{api_version::VersionError, limits::RateLimitFields},
     },
 };
-use actors::credentials::{identity::AccessDenial, session::SessionFault, webhook::SignatureRefusal};
+use actors::credentials::{identity::AccessDenial, session::SessionFault};
 use bytes::Bytes;
 use config::Importance;
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
@@ -191,116 +193,7 @@ pub struct AuthenticationRejection {
     pub(crate) challenges: Vec<HeaderValue>,
 }
 
-struct RejectionKind {
-    status: StatusCode,
-    code: &'static str,
-    title: &'static str,
-    grpc: u8,
-}
-
-const fn shape(status: StatusCode, code: &'static str, title: &'static str, grpc: u8) -> RejectionKind {
-    RejectionKind { status, code, title, grpc }
-}
-
 impl Rejection {
-    fn shape(&self) -> RejectionKind {
-        match self {
-            Self::BadRequest(_) | Self::Underscore(_) => shape(StatusCode::BAD_REQUEST, "E4000", "malformed request", 13),
-            Self::BadTarget(_) | Self::Path(_) => shape(StatusCode::BAD_REQUEST, "E4001", "malformed request target", 13),
-            Self::Method => shape(StatusCode::METHOD_NOT_ALLOWED, "E4050", "method not allowed", 12),
-            Self::NotImplemented => shape(StatusCode::NOT_IMPLEMENTED, "E5010", "method not implemented", 12),
-            Self::HeadTooLarge => shape(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "E4310", "request head too large", 8),
-            Self::UriTooLong => shape(StatusCode::URI_TOO_LONG, "E4140", "request target too long", 8),
-            Self::Misdirected => shape(StatusCode::MISDIRECTED_REQUEST, "E4210", "host not served on this connection", 14),
-            Self::NoRoute => shape(StatusCode::NOT_FOUND, "E4040", "no route", 12),
-            Self::Version(_) => shape(StatusCode::NOT_FOUND, "E4041", "no such version", 12),
-            Self::VersionEnded => shape(StatusCode::GONE, "E4100", "the version has ended", 12),
-            Self::NetworkDenied => shape(StatusCode::FORBIDDEN, "E4030", "address not allowed", 7),
-            Self::Unidentified(AuthenticationRejection { why, .. }) => match why {
-                None
-                | Some(CredentialRefusal::Signature(SignatureRefusal::Missing(_)) | CredentialRefusal::Session(_, SessionFault::Missing)) => {
-                    shape(StatusCode::UNAUTHORIZED, "E4010", "no credentials", 16)
-                }
-                Some(CredentialRefusal::Signature(SignatureRefusal::TooOld(_) | SignatureRefusal::TooNew(_))) => {
-                    shape(StatusCode::UNAUTHORIZED, "E4015", "signed at another time", 16)
-                }
-                Some(CredentialRefusal::Signature(_)) => shape(StatusCode::UNAUTHORIZED, "E4014", "signature not valid", 16),
-                Some(why) if why.has_ended() => shape(StatusCode::UNAUTHORIZED, "E4012", "credentials not valid any more", 16),
-                Some(_) => shape(StatusCode::UNAUTHORIZED, "E4011", "credentials not valid", 16),
-            },
-            Self::External(response) => shape(response.status(), "E4013", "refused by the service that decides about callers", 16),
-            Self::Processor(response) => shape(response.status(), "E4039", "refused by a processor", 7),
-            Self::ProcessorFailed => shape(StatusCode::SERVICE_UNAVAILABLE, "E5309", "request cannot be checked", 14),
-            Self::ResponseUnprocessed => shape(StatusCode::BAD_GATEWAY, "E5025", "response cannot be checked", 13),
-            Self::ExternalUnavailable => shape(StatusCode::SERVICE_UNAVAILABLE, "E5037", "callers cannot be checked", 14),
-            Self::Forbidden(AccessDenial::Network) => shape(StatusCode::FORBIDDEN, "E4032", "key not allowed from this address", 7),
-            Self::Forbidden(AccessDenial::Method) => shape(StatusCode::FORBIDDEN, "E4033", "key not allowed to do this", 7),
-            Self::Forbidden(AccessDenial::Scope) => shape(StatusCode::FORBIDDEN, "E4034", "key without the scope for this", 7),
-            Self::Forbidden(AccessDenial::Role) => shape(StatusCode::FORBIDDEN, "E4035", "token without the role for this", 7),
-            Self::Forbidden(AccessDenial::Claim) => shape(StatusCode::FORBIDDEN, "E4036", "token without the claim for this", 7),
-            Self::Forbidden(AccessDenial::ClaimTooLong) => shape(StatusCode::FORBIDDEN, "E4037", "token without its list of groups", 7),
-            Self::TokenForbidden(why, _) => Self::Forbidden(*why).shape(),
-            Self::Condition => shape(StatusCode::FORBIDDEN, "E4038", "request does not meet a condition", 7),
-            Self::Stale => shape(StatusCode::SERVICE_UNAVAILABLE, "E5035", "credentials cannot be checked", 14),
-            Self::HeadTooSlow => shape(StatusCode::REQUEST_TIMEOUT, "E4081", "request head too slow", 4),
-            Self::BodyTooLarge => shape(StatusCode::PAYLOAD_TOO_LARGE, "E4130", "request body too large", 8),
-            Self::BodyTooSlow => shape(StatusCode::REQUEST_TIMEOUT, "E4080", "request body too slow", 4),
-            Self::CallerGone => shape(StatusCode::BAD_REQUEST, "E4990", "request body ended early", 1),
-            Self::Limited(limited) if limited.is_concurrent => {
-                shape(StatusCode::TOO_MANY_REQUESTS, "E4293", "too many requests at once", 8)
-            }
-            Self::Limited(_) => shape(StatusCode::TOO_MANY_REQUESTS, "E4290", "limit exceeded", 8),
-            Self::LimitKey => shape(StatusCode::TOO_MANY_REQUESTS, "E4291", "request has no value for the key of its limit", 8),
-            Self::LoginThrottled(_) => shape(StatusCode::TOO_MANY_REQUESTS, "E4292", "too many wrong passwords", 8),
-            Self::Banned(_) => shape(StatusCode::TOO_MANY_REQUESTS, "E4294", "caller is banned", 8),
-            Self::NodeOverloaded(_) => shape(StatusCode::SERVICE_UNAVAILABLE, "E5300", "gateway is overloaded", 14),
-            Self::Unreachable => shape(StatusCode::BAD_GATEWAY, "E5020", "no endpoint reachable", 14),
-            Self::BadGateway => shape(StatusCode::BAD_GATEWAY, "E5021", "endpoint gave no valid answer", 14),
-            Self::ResponseHeadTooLarge => shape(StatusCode::BAD_GATEWAY, "E5026", "response head too large", 8),
-            Self::ConnectionsBusy => shape(StatusCode::SERVICE_UNAVAILABLE, "E5030", "all connections to the service are busy", 14),
-            Self::ServiceFull => shape(StatusCode::SERVICE_UNAVAILABLE, "E5031", "service has as many requests as it may have", 14),
-            Self::Overloaded { .. } => shape(StatusCode::SERVICE_UNAVAILABLE, "E5039", "service is overloaded", 14),
-            Self::WaitingFull => shape(StatusCode::SERVICE_UNAVAILABLE, "E5032", "too many requests wait for the service", 14),
-            Self::BreakersOpen => shape(StatusCode::SERVICE_UNAVAILABLE, "E5033", "service fails and is given time to recover", 14),
-            Self::NoEndpoint => shape(StatusCode::SERVICE_UNAVAILABLE, "E5034", "service has no endpoint", 14),
-            Self::NoCredentials => shape(StatusCode::SERVICE_UNAVAILABLE, "E5036", "gateway has no credentials for the service", 14),
-            Self::FirstByteTimeout => shape(StatusCode::GATEWAY_TIMEOUT, "E5040", "endpoint did not answer in time", 4),
-            Self::Unconfigured => shape(StatusCode::SERVICE_UNAVAILABLE, "E5301", "gateway has no configuration", 14),
-            Self::Closed => shape(StatusCode::SERVICE_UNAVAILABLE, "E5308", "route is closed at this node", 14),
-            Self::InvalidRule => shape(StatusCode::INTERNAL_SERVER_ERROR, "E5002", "route is not valid", 14),
-            Self::InvalidIngress => shape(StatusCode::SERVICE_UNAVAILABLE, "E5310", "route is not valid", 14),
-            Self::NotCached => shape(StatusCode::GATEWAY_TIMEOUT, "E5043", "response is not in the cache", 14),
-            Self::Range(_) => shape(StatusCode::RANGE_NOT_SATISFIABLE, "E4160", "range is beyond the end", 11),
-            Self::DeadlinePassed => shape(StatusCode::GATEWAY_TIMEOUT, "E5041", "deadline passed", 4),
-            Self::Loop => shape(StatusCode::LOOP_DETECTED, "E5080", "request goes in a loop", 13),
-            Self::UpgradeNotAllowed => shape(StatusCode::FORBIDDEN, "E4031", "upgrade not allowed on this route", 7),
-            Self::Call(CallRefusal::Path) => shape(StatusCode::NOT_FOUND, "E4042", "no method has this path", 12),
-            Self::Call(CallRefusal::Method(_)) => shape(StatusCode::METHOD_NOT_ALLOWED, "E4051", "path has other methods", 12),
-            Self::Call(CallRefusal::Content(_)) => shape(StatusCode::BAD_REQUEST, "E4002", "request does not fit the method", 3),
-            Self::Call(CallRefusal::TooLarge | CallRefusal::TextTooLarge) => {
-                shape(StatusCode::PAYLOAD_TOO_LARGE, "E4130", "request body too large", 8)
-            }
-            Self::Call(CallRefusal::MediaType(_) | CallRefusal::Coding(_)) => {
-                shape(StatusCode::UNSUPPORTED_MEDIA_TYPE, "E4150", "type or coding of the call not supported", 12)
-            }
-            Self::NoOperation(allowed) if allowed.is_empty() => shape(StatusCode::NOT_FOUND, "E4043", "no operation has this path", 12),
-            Self::NoOperation(_) => shape(StatusCode::METHOD_NOT_ALLOWED, "E4052", "path has other methods", 12),
-            Self::Body(fault) => body_fault::kind(fault),
-            Self::NotExchanged => shape(StatusCode::FORBIDDEN, "E4301", "no token for the service", 7),
-            Self::Account(why) => why.kind(),
-            Self::File(why) => why.kind(),
-            Self::Login(why) => why.kind(),
-            Self::Queue(why) => queue_refusal::kind(*why),
-            Self::ResponseBody => shape(StatusCode::BAD_GATEWAY, "E5024", "response cannot be changed", 13),
-            Self::Operation(why) => why.shape(),
-            Self::Value(why) => why.kind(),
-            Self::NoMethods => shape(StatusCode::SERVICE_UNAVAILABLE, "E5038", "methods of the service not known yet", 14),
-            Self::Answer(why) => {
-                shape(StatusCode::BAD_GATEWAY, "E5023", "answer cannot be translated", if why.is_too_large() { 8 } else { 13 })
-            }
-        }
-    }
-
     pub fn status(&self) -> StatusCode {
         self.shape().status
     }

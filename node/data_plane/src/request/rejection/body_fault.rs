@@ -1,6 +1,6 @@
 //! Rejections for bodies and parameters that a route checks or changes.
 
-use super::{Rejection, RejectionKind, shape};
+use super::{GrpcCode, Rejection, RejectionKind, shape};
 use crate::bodies::fault::{BodyFault, Violation};
 use config::TemplateFailure;
 use http::StatusCode;
@@ -25,16 +25,18 @@ impl Rejection {
 
 pub(super) fn kind(fault: &BodyFault) -> RejectionKind {
     match fault {
-        BodyFault::Invalid(_) => shape(StatusCode::BAD_REQUEST, "E4003", "request does not fit its schema", 3),
-        BodyFault::Template(TemplateFailure::Malformed) => shape(StatusCode::INTERNAL_SERVER_ERROR, "E5001", "template has failed", 13),
+        BodyFault::Invalid(_) => shape(StatusCode::BAD_REQUEST, "E4003", "request does not fit its schema", GrpcCode::InvalidArgument),
+        BodyFault::Template(TemplateFailure::Malformed) => {
+            shape(StatusCode::INTERNAL_SERVER_ERROR, "E5001", "template has failed", GrpcCode::Internal)
+        }
         BodyFault::Damaged | BodyFault::Partial | BodyFault::Json(_) | BodyFault::Form | BodyFault::Template(_) => {
-            shape(StatusCode::BAD_REQUEST, "E4004", "request body cannot be read", 3)
+            shape(StatusCode::BAD_REQUEST, "E4004", "request body cannot be read", GrpcCode::InvalidArgument)
         }
         BodyFault::MediaType(_) | BodyFault::Coding => {
-            shape(StatusCode::UNSUPPORTED_MEDIA_TYPE, "E4151", "type or coding of the body not supported", 12)
+            shape(StatusCode::UNSUPPORTED_MEDIA_TYPE, "E4151", "type or coding of the body not supported", GrpcCode::Unimplemented)
         }
         BodyFault::TooLarge | BodyFault::TooManyValues | BodyFault::BeyondSpace => Rejection::BodyTooLarge.shape(),
-        BodyFault::NoSpace => shape(StatusCode::SERVICE_UNAVAILABLE, "E5314", "gateway has no space for the upload", 14),
-        BodyFault::NoMemory => shape(StatusCode::SERVICE_UNAVAILABLE, "E5302", "gateway has no memory for the body", 14),
+        BodyFault::NoSpace => shape(StatusCode::SERVICE_UNAVAILABLE, "E5314", "gateway has no space for the upload", GrpcCode::Unavailable),
+        BodyFault::NoMemory => shape(StatusCode::SERVICE_UNAVAILABLE, "E5302", "gateway has no memory for the body", GrpcCode::Unavailable),
     }
 }

@@ -1,6 +1,6 @@
 //! The errors of a browser login. They are shown to users, so they are simple HTML pages. The detailed cause appears only in the log.
 
-use super::{RejectionKind, shape};
+use super::{GrpcCode, RejectionKind, shape};
 use crate::request::{RequestContext, ResponseBody};
 use bytes::Bytes;
 use config::percent;
@@ -20,10 +20,10 @@ pub enum LoginRefusal {
 impl LoginRefusal {
     pub(super) fn kind(self) -> RejectionKind {
         match self {
-            Self::Invalid => shape(StatusCode::BAD_REQUEST, "E4016", "login not completed", 16),
-            Self::Denied => shape(StatusCode::FORBIDDEN, "E4017", "login refused", 7),
-            Self::Unavailable => shape(StatusCode::SERVICE_UNAVAILABLE, "E5311", "login not possible", 14),
-            Self::NotSignedOut => shape(StatusCode::SERVICE_UNAVAILABLE, "E5312", "logout not completed", 14),
+            Self::Invalid => shape(StatusCode::BAD_REQUEST, "E4016", "login not completed", GrpcCode::Unauthenticated),
+            Self::Denied => shape(StatusCode::FORBIDDEN, "E4017", "login refused", GrpcCode::PermissionDenied),
+            Self::Unavailable => shape(StatusCode::SERVICE_UNAVAILABLE, "E5311", "login not possible", GrpcCode::Unavailable),
+            Self::NotSignedOut => shape(StatusCode::SERVICE_UNAVAILABLE, "E5312", "logout not completed", GrpcCode::Unavailable),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Why a route with `operations_by` or `mcp` refuses a request.
 
-use super::{RejectionKind, shape};
+use super::{GrpcCode, RejectionKind, shape};
 use crate::bodies::operation_name::UnclearBody;
 use http::StatusCode;
 
@@ -21,12 +21,12 @@ pub enum OperationRefusal {
 impl OperationRefusal {
     pub(super) fn shape(self) -> RejectionKind {
         match self {
-            Self::Unclear(_) => shape(StatusCode::BAD_REQUEST, "E4005", "body can be read in two ways", 3),
-            Self::MediaType => shape(StatusCode::UNSUPPORTED_MEDIA_TYPE, "E4152", "body is not plain JSON", 12),
-            Self::Unknown => shape(StatusCode::NOT_FOUND, "E4046", "no such operation", 12),
-            Self::UnknownTool => shape(StatusCode::BAD_REQUEST, "E4006", "no such tool", 12),
-            Self::ForeignOrigin => shape(StatusCode::FORBIDDEN, "E4300", "origin is not allowed", 7),
-            Self::SessionGone => shape(StatusCode::NOT_FOUND, "E4047", "session has ended", 5),
+            Self::Unclear(_) => shape(StatusCode::BAD_REQUEST, "E4005", "body can be read in two ways", GrpcCode::InvalidArgument),
+            Self::MediaType => shape(StatusCode::UNSUPPORTED_MEDIA_TYPE, "E4152", "body is not plain JSON", GrpcCode::Unimplemented),
+            Self::Unknown => shape(StatusCode::NOT_FOUND, "E4046", "no such operation", GrpcCode::Unimplemented),
+            Self::UnknownTool => shape(StatusCode::BAD_REQUEST, "E4006", "no such tool", GrpcCode::Unimplemented),
+            Self::ForeignOrigin => shape(StatusCode::FORBIDDEN, "E4300", "origin is not allowed", GrpcCode::PermissionDenied),
+            Self::SessionGone => shape(StatusCode::NOT_FOUND, "E4047", "session has ended", GrpcCode::NotFound),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Rejections for requests that a queue has not confirmed as stored, and for requests to the status URL of a queued request.
 
-use super::{Rejection, RejectionKind, shape};
+use super::{GrpcCode, Rejection, RejectionKind, shape};
 use crate::queues::QueueRefusal;
 use http::StatusCode;
 use std::time::Duration;
@@ -10,12 +10,18 @@ pub(super) const RETRY_AFTER: Duration = Duration::from_secs(5);
 pub(super) fn kind(why: QueueRefusal) -> RejectionKind {
     match why {
         QueueRefusal::TooLarge => Rejection::BodyTooLarge.shape(),
-        QueueRefusal::IdTaken => shape(StatusCode::UNPROCESSABLE_ENTITY, "E4220", "key belongs to another request", 6),
-        QueueRefusal::Full => shape(StatusCode::SERVICE_UNAVAILABLE, "E5303", "queue is full", 8),
-        QueueRefusal::Unavailable => shape(StatusCode::SERVICE_UNAVAILABLE, "E5304", "queue cannot be written", 14),
-        QueueRefusal::Unconfirmed => shape(StatusCode::SERVICE_UNAVAILABLE, "E5305", "queue has not confirmed the request", 14),
-        QueueRefusal::UnknownTicket => shape(StatusCode::NOT_FOUND, "E4044", "no such request", 5),
-        QueueRefusal::StateUnavailable => shape(StatusCode::SERVICE_UNAVAILABLE, "E5306", "state of the request not known", 14),
+        QueueRefusal::IdTaken => {
+            shape(StatusCode::UNPROCESSABLE_ENTITY, "E4220", "key belongs to another request", GrpcCode::AlreadyExists)
+        }
+        QueueRefusal::Full => shape(StatusCode::SERVICE_UNAVAILABLE, "E5303", "queue is full", GrpcCode::ResourceExhausted),
+        QueueRefusal::Unavailable => shape(StatusCode::SERVICE_UNAVAILABLE, "E5304", "queue cannot be written", GrpcCode::Unavailable),
+        QueueRefusal::Unconfirmed => {
+            shape(StatusCode::SERVICE_UNAVAILABLE, "E5305", "queue has not confirmed the request", GrpcCode::Unavailable)
+        }
+        QueueRefusal::UnknownTicket => shape(StatusCode::NOT_FOUND, "E4044", "no such request", GrpcCode::NotFound),
+        QueueRefusal::StateUnavailable => {
+            shape(StatusCode::SERVICE_UNAVAILABLE, "E5306", "state of the request not known", GrpcCode::Unavailable)
+        }
     }
 }
 

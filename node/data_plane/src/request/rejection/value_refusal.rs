@@ -1,6 +1,6 @@
 //! Why a value of the caller or the request cannot choose a path or an operation, or fill a response.
 
-use super::{Rejection, RejectionKind, shape};
+use super::{GrpcCode, Rejection, RejectionKind, shape};
 use config::ValueTemplatePart;
 use http::StatusCode;
 
@@ -20,9 +20,13 @@ pub enum ValueRefusal {
 impl ValueRefusal {
     pub(super) fn kind(&self) -> RejectionKind {
         match self {
-            Self::Missing(_) | Self::NoSegment(_) => shape(StatusCode::FORBIDDEN, "E4303", "credential without a usable value", 7),
-            Self::Unlisted(_) => shape(StatusCode::FORBIDDEN, "E4304", "caller is not served here", 7),
-            Self::Template(_) => shape(StatusCode::BAD_REQUEST, "E4008", "request lacks a value for the response", 3),
+            Self::Missing(_) | Self::NoSegment(_) => {
+                shape(StatusCode::FORBIDDEN, "E4303", "credential without a usable value", GrpcCode::PermissionDenied)
+            }
+            Self::Unlisted(_) => shape(StatusCode::FORBIDDEN, "E4304", "caller is not served here", GrpcCode::PermissionDenied),
+            Self::Template(_) => {
+                shape(StatusCode::BAD_REQUEST, "E4008", "request lacks a value for the response", GrpcCode::InvalidArgument)
+            }
         }
     }
 }

@@ -18,7 +18,7 @@ pub const EVERYBODY: &str = "";
 /// The most names that are told apart. One more forgets everybody.
 const NAMES_MAX: usize = 1_000;
 
-/// The content of the replicated record of an order.
+/// The content of the replicated record of a command.
 #[derive(Serialize, Deserialize)]
 pub struct ForgetCommand {
     pub forget: String,

@@ -10,7 +10,7 @@ use api::{
     upstreams::{DrainReport, DrainRequest, EndpointAtMember, NamedUpstream, UndrainRequest},
 };
 use data_plane::{
-    membership::member_api::{DrainOutcome, DrainRequest, DrainRequests, MemberAnswer},
+    membership::member_api::{DrainOutcome, DrainRequests, MemberAnswer, MemberDrainRequest},
     records::audit::AuditChanges,
 };
 use serde::de::DeserializeOwned;
@@ -20,7 +20,8 @@ impl AdminRequest<'_> {
     pub(super) fn drain(self, service: &str, endpoint: &str) -> AdminResult<DrainReport> {
         self.query.expect_empty()?;
         let DrainRequest { force, all_nodes } = self.switches(&["force", "all_nodes"])?;
-        let order = DrainRequest { service: service.into(), endpoint: endpoint.into(), draining: true, force: force.unwrap_or_default() };
+        let order =
+            MemberDrainRequest { service: service.into(), endpoint: endpoint.into(), draining: true, force: force.unwrap_or_default() };
         self.request_drain(order, all_nodes.unwrap_or_default())
     }
 
@@ -28,11 +29,11 @@ impl AdminRequest<'_> {
     pub(super) fn undrain(self, service: &str, endpoint: &str) -> AdminResult<DrainReport> {
         self.query.expect_empty()?;
         let UndrainRequest { all_nodes } = self.switches(&["all_nodes"])?;
-        let order = DrainRequest { service: service.into(), endpoint: endpoint.into(), draining: false, force: false };
+        let order = MemberDrainRequest { service: service.into(), endpoint: endpoint.into(), draining: false, force: false };
         self.request_drain(order, all_nodes.unwrap_or_default())
     }
 
-    fn request_drain(self, order: DrainRequest, all_nodes: bool) -> AdminResult<DrainReport> {
+    fn request_drain(self, order: MemberDrainRequest, all_nodes: bool) -> AdminResult<DrainReport> {
         let mut report = self.drain_here(&order)?;
         let mut changes = AuditChanges::one("draining", report.draining != report.changed, report.draining);
         if all_nodes {
@@ -55,7 +56,7 @@ impl AdminRequest<'_> {
         }))
     }
 
-    fn drain_here(&self, order: &DrainRequest) -> Result<DrainReport, AdminError> {
+    fn drain_here(&self, order: &MemberDrainRequest) -> Result<DrainReport, AdminError> {
         let service = order.service.clone();
         let endpoint = order.endpoint.clone();
         match self.backend.drain(&service, &endpoint, command_of(order)) {
@@ -94,7 +95,7 @@ impl AdminRequest<'_> {
 }
 
 impl DrainRequests for NodeBackend {
-    fn carry_out(&self, order: &DrainRequest) -> DrainOutcome {
+    fn carry_out(&self, order: &MemberDrainRequest) -> DrainOutcome {
         let refused = |why: &str| DrainOutcome::Refused { why: why.into() };
         match self.drain(&order.service, &order.endpoint, command_of(order)) {
             Some(Ok(DrainResult { changed, in_flight })) => DrainOutcome::Done { changed, active_requests: in_flight },
@@ -106,7 +107,7 @@ impl DrainRequests for NodeBackend {
     }
 }
 
-fn command_of(order: &DrainRequest) -> DrainCommand {
+fn command_of(order: &MemberDrainRequest) -> DrainCommand {
     if order.draining { DrainCommand::Begin { force: order.force } } else { DrainCommand::End }
 }
 

@@ -78,7 +78,6 @@ pub struct MemberAnswer {
     pub waited: Range<SystemTime>,
 }
 
-/// The pages of this node's admin API that other members may read.
 pub trait AdminApiForMembers: Send + Sync {
     fn page(self: Arc<Self>, path: String, query: String, request_id: RequestId) -> BoxFuture<'static, Response<Bytes>>;
 }
@@ -96,12 +95,11 @@ pub trait QueueCommands: Send + Sync {
 
 pub trait DrainRequests: Send + Sync {
     /// Drains an endpoint or ends its drain. May wait for a reload that is under way.
-    fn carry_out(&self, order: &DrainRequest) -> DrainOutcome;
+    fn carry_out(&self, order: &MemberDrainRequest) -> DrainOutcome;
 }
 
-/// An operator's order to drain an endpoint or to end its drain, as members pass it on.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct DrainRequest {
+pub struct MemberDrainRequest {
     pub service: String,
     pub endpoint: String,
     pub draining: bool,
@@ -109,7 +107,7 @@ pub struct DrainRequest {
     pub force: bool,
 }
 
-/// A member's response to a [`DrainRequest`]. Its fields have no serde defaults, so that no unrelated JSON is parsed as a confirmation.
+/// A member's response to a [`MemberDrainRequest`]. Its fields have no serde defaults, so that no unrelated JSON is parsed as a confirmation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum DrainOutcome {

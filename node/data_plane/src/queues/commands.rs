@@ -27,7 +27,7 @@ pub struct QueueCommand {
     pub job: Option<u64>,
 }
 
-/// An operator's command to list, replay or discard the dead letters in a broker. An id limits it to one of them.
+/// For dead letters in a broker. An id limits the command to one of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DeadLetterCommand {
     List,

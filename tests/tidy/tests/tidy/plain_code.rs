@@ -4,7 +4,7 @@ use super::{before_tests, code, none, rust};
 
 /// An idiom, how often it may occur, and what to write in its place.
 const IDIOMS: [(&str, usize, &str); 3] =
-    [(".filter(|_|", 6, "write `if`"), (".for_each(", 0, "write `for` or `if let`"), ("map_err(|_|", 167, "keep the cause in the error")];
+    [(".filter(|_|", 6, "write `if`"), (".for_each(", 0, "write `for` or `if let`"), ("map_err(|_|", 154, "keep the cause in the error")];
 
 #[test]
 fn a_request_reaches_a_service_only_through_a_destination_of_its_route() {

@@ -2,7 +2,7 @@
 
 use super::ClusterNode;
 use crate::membership::member_api::NO_SUCH_PATH;
-use crate::membership::member_api::{DrainRequest, DrainRequests, MemberAnswer};
+use crate::membership::member_api::{DrainRequests, MemberAnswer, MemberDrainRequest};
 use bytes::Bytes;
 use cluster::{World, offload};
 use serde_json::json;
@@ -14,7 +14,7 @@ pub(super) const PAGE_PATH: &str = "/upstreams/order";
 
 impl ClusterNode {
     /// Sends a command to begin or end an endpoint's drain to all other live members. The body of each answer is a `DrainOutcome`.
-    pub async fn request_drain(&self, order: &DrainRequest) -> Vec<MemberAnswer> {
+    pub async fn request_drain(&self, order: &MemberDrainRequest) -> Vec<MemberAnswer> {
         let mut answers = self.ask_all_members(PAGE_PATH, &config::percent::encode(&json!(order).to_string())).await;
         for answer in &mut answers {
             if answer.page.as_ref().is_err_and(|why| why == NO_SUCH_PATH) {
@@ -27,7 +27,7 @@ impl ClusterNode {
 
 /// Carries out a peer's drain order and returns the outcome as JSON. `None` for an order that this release does not know.
 pub(super) async fn page(orders: &Weak<dyn DrainRequests>, world: &dyn World, query: &str) -> Option<Bytes> {
-    let order: DrainRequest = serde_json::from_slice(&config::percent::decode(query.as_bytes())).ok()?;
+    let order: MemberDrainRequest = serde_json::from_slice(&config::percent::decode(query.as_bytes())).ok()?;
     let orders = orders.upgrade()?;
     let outcome = offload(world, move || orders.carry_out(&order)).await;
     Some(json!(outcome).to_string().into())

@@ -28,7 +28,6 @@ struct HeldSlot {
     _place: Slot,
 }
 
-/// The decision of a concurrency limit about a request.
 pub enum SlotVerdict {
     Taken(Slot),
     /// A slot of the concurrency limit is free, but is not taken because the request is only simulated, as by `shoal explain`.

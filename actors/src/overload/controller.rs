@@ -182,6 +182,11 @@ impl Controller {
     }
 
     fn judge(&mut self, window: &Window, in_flight: f64, policy: Option<OverloadPolicy>) {
+        if let Some(limiting) = &mut self.limiting
+            && window.started + window.ended == 0.0
+        {
+            limiting.rest(window.seconds);
+        }
         let written = policy.and_then(|policy| policy.latency).map(|latency| latency.as_secs_f64());
         let of_known_routes = self.baseline.measure(window, written);
         let slowdown = match of_known_routes {

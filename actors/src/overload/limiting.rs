@@ -20,6 +20,9 @@ const GIVEN_UP_MAX: f64 = 0.15;
 /// The share of its estimated capacity that a service loses per second while it has a queue of abandoned requests.
 const UNSEEN_QUEUE_LOSS: f64 = 0.1;
 
+/// The time constant, in seconds, with which that queue shrinks while the service gets no requests.
+const UNSEEN_QUEUE_LASTS: f64 = 5.0;
+
 /// An overloaded service's estimated capacity is a moving average over about this many requests.
 const CAPACITY_SAMPLES: f64 = 80.0;
 
@@ -137,6 +140,11 @@ impl Limiting {
     /// flight.
     pub(super) fn has_unseen_queue(&self) -> bool {
         self.given_up > self.usual_given_up + GIVEN_UP_MAX
+    }
+
+    /// Counts a time without requests. It gives no measurement, and the service works off the abandoned ones meanwhile.
+    pub(super) fn rest(&mut self, seconds: f64) {
+        approach(&mut self.given_up, 0.0, seconds / UNSEEN_QUEUE_LASTS);
     }
 
     pub(super) fn answered_max(&self) -> f64 {

@@ -158,6 +158,18 @@ fn a_queue_is_found_although_its_callers_give_up() {
 }
 
 #[test]
+fn an_overload_ends_when_the_callers_have_given_up_and_no_others_come() {
+    let rate = |at| match at {
+        ..12.0 => 200.0,
+        12.0..20.0 => 1_200.0,
+        _ => 0.0,
+    };
+    let status = Model { policy: None, deadline: 1.0, seconds: 60.0, rate, ..Model::default() }.run().status;
+    assert_eq!(status.episodes, 1);
+    assert!(status.decision.is_none_or(|decision| decision.limit.is_none()));
+}
+
+#[test]
 fn a_fifth_too_much_is_overload() {
     let run = Model { seconds: 120.0, rate: |at| if at < 20.0 { 15.0 } else { 24.0 }, ..small_service() }.run();
     at_least(run.goodput(40.0..120.0, 1.5) / 20.0, 0.9, "one node");

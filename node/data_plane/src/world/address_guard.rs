@@ -4,12 +4,18 @@
 //! from Kubernetes, from an issuer's OpenID configuration or from a Redis redirect. It runs for each new connection, not for each request.
 
 use arc_swap::ArcSwapOption;
-use cluster::Disk;
+use cluster::{Disk, lock};
 use config::{Allowances, ConfigOrigin, GatewayConfig, MAIN_DOCUMENT, NotAllowed, ProviderName, ServiceName};
-use std::{io, net::SocketAddr, path::Path, sync::Arc};
+use std::{
+    collections::{HashSet, VecDeque},
+    io,
+    net::SocketAddr,
+    path::Path,
+    sync::{Arc, Mutex},
+};
 
 /// The part of the configuration for which a connection is opened.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub enum ConnectingPart {
     Service(ServiceName),
     Provider(ProviderName),
@@ -17,22 +23,38 @@ pub enum ConnectingPart {
     Redis,
 }
 
+type PartOfDocument = (ConnectingPart, Box<str>);
+
+const REMOVED_MAX: usize = 1024;
+
 /// Checks which addresses a part of the configuration, such as a service, may connect to. All clones use the live configuration, because
 /// connections outlive reloads, and a reload may change the allowed addresses or move the part to another document.
 #[derive(Clone, Default)]
 pub struct AddressGuard {
     gateway: Arc<ArcSwapOption<GatewayConfig>>,
+    /// The parts that were removed last, each with its document. Requests in flight may still connect for them.
+    removed: Arc<Mutex<VecDeque<PartOfDocument>>>,
     /// The part of the configuration that connects. `None` for the node's own connections, which are not restricted.
     part: Option<ConnectingPart>,
 }
 
 impl AddressGuard {
     pub fn follow(&self, gateway: &Arc<GatewayConfig>) {
+        if let Some(before) = self.gateway.load_full().filter(|before| before.config.source == ConfigOrigin::Cluster) {
+            // Most changes leave the lists as they are.
+            let same = parts(&before).zip(parts(gateway)).take_while(|(was, is)| was.0 == is.0).count();
+            let kept: HashSet<_> = parts(gateway).skip(same).map(|(part, _)| part).collect();
+            let mut removed = lock(&self.removed);
+            for (part, document) in parts(&before).skip(same).filter(|(part, _)| !kept.contains(part)) {
+                removed.truncate(REMOVED_MAX - 1);
+                removed.push_front((part, document.unwrap_or(ANY_DOCUMENT).into()));
+            }
+        }
         self.gateway.store(Some(gateway.clone()));
     }
 
     pub(super) fn for_part(&self, part: Option<ConnectingPart>) -> Self {
-        Self { gateway: self.gateway.clone(), part }
+        Self { part, ..self.clone() }
     }
 
     pub(crate) fn check_address(&self, address: SocketAddr) -> io::Result<()> {
@@ -67,24 +89,29 @@ impl AddressGuard {
         if decide(allowances, ANY_DOCUMENT).is_ok() {
             return Ok(());
         }
-        let refused =
-            document_of(part, gateway).or(of_objects.map(|_| ANY_DOCUMENT)).and_then(|document| decide(allowances, document).err());
+        let document = self.document_of(part, gateway);
+        let refused = document.as_deref().or(of_objects.map(|_| ANY_DOCUMENT)).and_then(|document| decide(allowances, document).err());
         refused.map_or(Ok(()), |refused| Err(io::Error::new(io::ErrorKind::PermissionDenied, refused.to_string())))
+    }
+
+    /// Returns the document that defines a part or did so last, or `None` if the node's own file does.
+    fn document_of(&self, part: &ConnectingPart, gateway: &GatewayConfig) -> Option<Box<str>> {
+        match parts(gateway).find(|(own, _)| own == part) {
+            Some((_, document)) => document.map(Box::from),
+            None if gateway.config.source != ConfigOrigin::Cluster => None,
+            None if *part == ConnectingPart::Redis => Some(MAIN_DOCUMENT.into()),
+            None => Some(lock(&self.removed).iter().find(|(own, _)| own == part).map_or(ANY_DOCUMENT, |(_, document)| document).into()),
+        }
     }
 }
 
 /// A document name that no configuration document has. With it, a connection may go only to addresses that all documents may connect to.
 const ANY_DOCUMENT: &str = "";
 
-/// Returns the configuration document that defines a part such as a service or a queue, or `None` if the node's own file does. A part that
-/// has been removed may connect only where all documents may.
-fn document_of<'a>(part: &ConnectingPart, gateway: &'a GatewayConfig) -> Option<&'a str> {
-    let has_documents = gateway.config.source == ConfigOrigin::Cluster;
-    let place = match part {
-        ConnectingPart::Service(name) => gateway.services.iter().find(|service| service.name == *name).map(|service| &service.place),
-        ConnectingPart::Provider(name) => gateway.providers.iter().find(|provider| provider.name == *name).map(|provider| &provider.place),
-        ConnectingPart::Queue(name) => gateway.queues.iter().find(|queue| queue.config.name == *name).map(|queue| &queue.config.place),
-        ConnectingPart::Redis => return has_documents.then_some(MAIN_DOCUMENT),
-    };
-    place.map_or(has_documents.then_some(ANY_DOCUMENT), |place| place.document())
+/// Returns the named parts, each with its document.
+fn parts(gateway: &GatewayConfig) -> impl Iterator<Item = (ConnectingPart, Option<&str>)> {
+    let services = gateway.services.iter().map(|it| (ConnectingPart::Service(it.name.clone()), it.place.document()));
+    let providers = gateway.providers.iter().map(|it| (ConnectingPart::Provider(it.name.clone()), it.place.document()));
+    let queues = gateway.queues.iter().map(|it| (ConnectingPart::Queue(it.config.name.clone()), it.config.place.document()));
+    providers.chain(queues).chain(services)
 }

@@ -111,6 +111,11 @@ impl Machines {
         self.write(node, FILE, &if self.plan.has_documents { own } else { texts::whole_file(documents, self.plan.defaults(), &own) });
     }
 
+    pub(super) fn add_to_own_file(&self, node: usize, text: &str) {
+        let own = self.hosts[node].world.disk().read(Path::new(FILE)).expect("the file was written");
+        self.write(node, FILE, &(String::from_utf8_lossy(&own).into_owned() + text));
+    }
+
     /// Writes the latest value of a team's secret into the file with this number.
     pub(super) fn write_secret(&self, node: usize, team: usize, number: u32) {
         let rotation = self.ledger.lock().rotations[team].len();

@@ -113,8 +113,15 @@ fn partner_sections() -> String {
          [service.partner]\nendpoints = ['{issuer}']\n[service.partner.credentials]\ntype = 'exchange'\ntoken_url = '{issuer}/exchange'\n{client}\n\
          [[route]]\nmatch = '/partner/orders'\nauth.all = ['partners', 'decider']\nservice = 'partner'\n\
          [[route]]\nmatch = '/partner/account/**'\nauth = 'partners'\naccount.expires = '1d'\n\
-         [[route]]\nmatch = '/partner/keyed'\nauth = 'keys'\nrespond.body = 'yours'\n\
-         [[route]]\nmatch = '/partner/open'\nauth = 'none'\nrespond.body = 'yours'\n\
+         [[route]]\nmatch = '/partner/keyed'\nauth = 'keys'\nrespond.body = 'yours'\n"
+    )
+}
+
+/// The routes that the last steps add: one on which the caller chooses path and service, and one for client certificates.
+pub(super) fn late_routes() -> String {
+    let issuer = issuer::address();
+    format!(
+        "\n[[route]]\nmatch = '/partner/open'\nauth = 'none'\nrespond.body = 'yours'\n\
          [service.users]\nendpoints = ['{issuer}']\n[service.tenant]\nendpoints = ['{issuer}']\nbase_path = '/tenant'\n\
          [[route]]\nmatch = '/partner/me'\nauth = 'partners'\nservice = 'users'\nrequest.path = '/users/{{claim.sub}}'\n\
          cache = {{ ttl = '1h', per = 'all' }}\noperations_by = 'claim:sub'\noperations = {{ ida.service = 'tenant', '*' = {{}} }}\n"

@@ -1,11 +1,10 @@
 //! Adds a listener for client certificates to every node, and revokes one certificate while its connections are open.
 
 use super::{
-    super::{NODES, issuer::KEY_PREFIX, promises::Promise, texts::FILE},
+    super::{NODES, issuer::KEY_PREFIX, promises::Promise},
     Operator, PAUSE,
 };
 use bytes::Bytes;
-use cluster::World as _;
 use http_body_util::Empty;
 use hyper::{Request, client::conn::http1};
 use hyper_util::rt::TokioIo;
@@ -13,7 +12,7 @@ use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa, KeyIdMethod, KeyPair,
     RevokedCertParams, date_time_ymd,
 };
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 use tokio::time::sleep;
 use tokio_rustls::{
     TlsConnector,
@@ -38,11 +37,10 @@ impl Operator {
         let nodes = Vec::from_iter(self.machines.running.iter().copied());
         let tls = format!("cert = 'server.pem', client_ca = 'ca.pem', client_crl = '{LIST_FILE}'");
         for node in nodes.iter().copied() {
-            let own = String::from_utf8(self.machines.hosts[node].world.disk().read(Path::new(FILE))?)?;
             self.machines.write(node, "/etc/shoal/server.pem", &(ca.issue(SERVER)?.pem() + &key(SERVER)?.serialize_pem()));
             self.machines.write(node, "/etc/shoal/ca.pem", &ca.0.pem());
             self.machines.write(node, LIST_FILE, &ca.list(&[])?);
-            self.machines.write(node, FILE, &format!("{own}\n[listen.partners]\nbind = '0.0.0.0:{PORT}'\ntls = {{ {tls} }}\n"));
+            self.machines.add_to_own_file(node, &format!("\n[listen.partners]\nbind = '0.0.0.0:{PORT}'\ntls = {{ {tls} }}\n"));
         }
         self.expect_success(Promise::Truth, "a new listener", &self.reload_all().await);
         let mut callers = Vec::new();

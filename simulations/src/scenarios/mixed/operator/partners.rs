@@ -1,7 +1,7 @@
 //! Callers with opaque tokens, on the cluster as all other steps have left it: exchanges, their own keys, and the ways to shut them out.
 
 use super::{
-    super::{issuer::opaque_token, ledger::NEVER, promises::Promise},
+    super::{issuer::opaque_token, ledger::NEVER, promises::Promise, texts::late_routes},
     Operator, PAUSE,
     logins::send,
 };
@@ -14,6 +14,18 @@ use tokio::time::sleep;
 impl Operator {
     /// Each caller asks every node for a cached `/me`, which the callers before it have filled.
     pub(super) async fn serve_own_paths(&self) {
+        let node = *self.machines.running.first().expect("a node runs");
+        let reply = if self.machines.plan.has_documents {
+            let document = json!({ "main": "a.toml", "files": { "a.toml": late_routes() } });
+            self.machines.ask(node, "admin", Method::PUT, "/v1/documents/late?now", document).await
+        } else {
+            for node in &self.machines.running {
+                self.machines.add_to_own_file(*node, &late_routes());
+            }
+            self.reload_all().await
+        };
+        self.expect_success(Promise::Truth, "new routes", &reply);
+        sleep(PAUSE).await;
         for (user, expected) in [
             ("ann", (200, "\"/users/ann\"")),
             ("bob", (200, "\"/users/bob\"")),
@@ -24,7 +36,6 @@ impl Operator {
             self.expect_everywhere("me", ("authorization", &format!("Bearer {}", opaque_token(user, NEVER))), expected).await;
         }
         let again = Request::get("/partner/me").header("authorization", format!("Bearer {}", opaque_token("bob", NEVER)));
-        let node = *self.machines.running.first().expect("a node runs");
         let status = send(node, again).await.and_then(|response| response.headers().get("cache-status").cloned());
         if !status.as_ref().is_some_and(|status| status.to_str().is_ok_and(|text| text.contains("hit"))) {
             self.ledger.lock().note(Promise::Truth, "own path not cached", format!("a repeated request has the cache status {status:?}"));

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Fills $BENCH_HOME (default ~/.cache/shoal-bench) with what bench.py needs: the peers, throw-away certificates, the
+# Fills $BENCH_HOME (default ~/.cache/shoal-bench) with what the scripts need: the peers, throw-away certificates, the
 # load generator, the files that the origin answers with; and builds shoal as releases have it and as `cargo install` does.
 # May be run again: what is there already is kept.
 set -euo pipefail
@@ -10,15 +10,21 @@ mkdir -p "$home"/{bin,certs,data,run,results}
 as=()
 [ "$(id -u)" -eq 0 ] || as=(sudo -n)
 missing=()
-for pair in nginx:nginx-light haproxy:haproxy varnishd:varnish redis-server:redis-server wrk:wrk h2load:nghttp2-client openssl:openssl valgrind:valgrind protoc:protobuf-compiler; do
+for pair in nginx:nginx-light haproxy:haproxy varnishd:varnish redis-server:redis-server wrk:wrk h2load:nghttp2-client openssl:openssl valgrind:valgrind protoc:protobuf-compiler \
+    faketime:faketime curl:curl ip:iproute2; do
     PATH="$PATH:/usr/sbin" command -v "${pair%%:*}" >/dev/null || missing+=("${pair##*:}")
 done
+[ -f /usr/lib/nginx/modules/ngx_http_js_module.so ] || missing+=(libnginx-mod-http-js)
 python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
 if [ ${#missing[@]} -gt 0 ]; then
     "${as[@]}" apt-get update -qq
     DEBIAN_FRONTEND=noninteractive "${as[@]}" apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
-    # The packages start servers of their own, which would share the cores.
-    for service in nginx haproxy varnish redis-server; do "${as[@]}" service "$service" stop >/dev/null 2>&1 || true; done
+    # The packages start servers of their own, which would share the cores. Those installed earlier may be in use.
+    for package in "${missing[@]}"; do
+        case $package in
+            nginx-light | haproxy | varnish | redis-server) "${as[@]}" service "${package%-light}" stop >/dev/null 2>&1 || true ;;
+        esac
+    done
 fi
 
 if [ ! -x "$home/conda/sbin/nginx" ]; then

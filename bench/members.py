@@ -29,6 +29,7 @@ drain = {{ wait = "{settings.drain}", bound = "1s" }}
 [cluster]
 name = "bench"
 bind = "127.0.0.1:{member.peer}"
+forget_after = "{settings.forget_after}"
 {member.join}
 
 [listen.main]
@@ -57,6 +58,7 @@ class Settings:
     workers: int = 1
     drain: str = "0s"
     log: str = '"stdout"'
+    forget_after: str = "24h"
 
 
 class Member(cluster.Member):

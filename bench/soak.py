@@ -2,8 +2,11 @@
 """Runs the design's load (s10) on five nodes for a long time, and judges whether their memory and open files stay level.
 
 Every 5 s something happens, in turn: a node reloads its changed file, a document is applied with a trial, the cache is purged by route,
-another document is applied at once, the cache is purged whole, and one of three nodes is restarted. The other two never are.
+another document is applied at once, the cache is purged whole, and one of three nodes is restarted or, every other time, replaced.
+The other two run throughout.
 A node is restarted as behind a load balancer: its callers go on for a second of the drain, and come back when it is ready.
+A node is replaced as a pod of a Deployment is: its successor has a new name, new ports and an empty state directory. Every other
+replaced node drains, and the rest are killed once their callers have left. `forget_after` is ten minutes, as in the Helm chart.
 Callers also replace their connections about once a minute.
 
 Beyond s10, a fifth of the routes are cached for 5 s, and a small limit in shadow mode makes nodes report every caller to its owner.
@@ -11,9 +14,10 @@ Certificates of the cluster live for two minutes; probes and the comparison of e
 
 The rule: the run is cut into quarters, and the first is left to warm up. A node that was never restarted is level if the median of the
 last quarter is above that of the second by at most 5 % for resident memory, and by at most 8 for open files. No request and no
-change may fail. In a run of a few minutes, tables are still filling and the verdict on memory says nothing.
+change may fail. All five running nodes have to confirm each purge, and only killed ones may be named as missing.
+In a run of a few minutes, tables are still filling and the verdict on memory says nothing.
 
-  SHOAL=target/release/shoal bench/soak.py [--minutes 40] [--rate 1000] [--samples FILE]
+  SHOAL=target/release/shoal bench/soak.py [--minutes 60] [--rate 1000] [--samples FILE]
 
 It needs `setup.sh --peers-only`.
 """
@@ -27,9 +31,11 @@ import contextlib
 import itertools
 import json
 import os
+import re
 import shutil
 import signal
 import statistics
+import subprocess
 import threading
 import time
 from collections.abc import Callable
@@ -44,15 +50,17 @@ import members
 import peers
 from scenarios import KEYS, ROUTES, SCENARIOS, TENANT
 
+import cluster
 import node
 
 SCENARIO = SCENARIOS["s10"]
 NODES = [("eu-1", "eu"), ("us-1", "us"), ("eu-2", "eu"), ("eu-3", "eu"), ("us-2", "us")]
 LASTING = 2
-"""So many of the first nodes are never restarted."""
+"""So many of the first nodes are never restarted or replaced."""
 DOCUMENTS = 10
 EVENT_INTERVAL, SAMPLE_INTERVAL = 5, 2
 MEMORY_GROWTH_MAX, FILES_GROWTH_MAX = 0.05, 8
+EXIT_UNCONFIRMED = 7
 
 MAIN = """
 [service.origin]
@@ -82,6 +90,8 @@ request = {{ set = {{ x-route = "version {version}" }}, remove = ["x-tenant"] }}
 limit = ["keys", "scarce"]
 """
 
+Event = tuple[str, Callable[[], object]]
+
 
 class Sample(NamedTuple):
     second: float
@@ -93,7 +103,7 @@ class Sample(NamedTuple):
 def own_settings(version: int) -> members.Settings:
     """What a node's own file has, with a value that differs in each version."""
     rest = f'requests = {{ slow = "{1000 + version}ms" }}\n[config]\nsource = "cluster"\ntrial = ["node 1s"]\n'
-    return members.Settings(SCENARIO.traced, rest, workers=2, drain="3s")
+    return members.Settings(SCENARIO.traced, rest, workers=2, drain="3s", forget_after="10m")
 
 
 def routes(document: int, version: int) -> str:
@@ -105,10 +115,10 @@ def routes(document: int, version: int) -> str:
 
 
 class Site:
-    """A node with its callers."""
+    """A node with its callers. The site keeps the name of its first node."""
 
     def __init__(self, member: members.Member, rate: int) -> None:
-        self.member, self.rate = member, rate
+        self.name, self.member, self.rate = member.name, member, rate
         self.tally: collections.Counter[str] = collections.Counter()
         self.leaving = threading.Event()
         self.thread: threading.Thread | None = None
@@ -122,6 +132,19 @@ class Site:
         self.leaving.set()
         if self.thread:
             self.thread.join()
+
+    def drain(self) -> None:
+        self.member.signal(signal.SIGTERM)
+        time.sleep(1)
+        self.end_calls()
+        if code := self.member.process.process.wait(30):
+            raise RuntimeError(f"{self.member.name} ended with {code}")
+
+    def kill(self) -> None:
+        self.end_calls()
+        if not self.member.present():
+            raise RuntimeError(f"{self.member.name} ended by itself with {self.member.process.process.returncode}")
+        self.member.signal(signal.SIGKILL)
 
     def call(self, until: float) -> None:
         while not self.leaving.is_set() and time.monotonic() < until:
@@ -155,6 +178,7 @@ class Operator:
         self.sites, self.folder, self.until = sites, folder, 0.0
         self.done: collections.Counter[str] = collections.Counter()
         self.failed = 0
+        self.killed: set[str] = set()
 
     def apply(self, member: members.Member, name: str, text: str, *flags: str) -> None:
         file = self.folder / "documents" / f"{name}.toml"
@@ -166,21 +190,48 @@ class Operator:
         member.write(member.join)
         member.command("reload")
 
-    def restart(self, site: Site) -> None:
-        member = site.member
-        member.signal(signal.SIGTERM)
-        time.sleep(1)
-        site.end_calls()
-        code = member.process.process.wait(30)
-        member.start()
-        member.process.wait_until_ready(60)
-        site.begin_calls(self.until)
-        members.wait_until_joined([site.member for site in self.sites])
-        if code != 0:
-            raise RuntimeError(f"{member.name} ended with {code}")
+    def purge(self, member: members.Member, *flags: str) -> None:
+        command = [peers.shoal_binary(), "cache", "purge", *flags, "--admin", f"127.0.0.1:{member.admin}", "--token", cluster.TOKEN]
+        done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+        confirmed = {name for names in re.findall(r"^purged on (.+)", done.stdout, re.MULTILINE) for name in names.split(", ")}
+        # The cluster cannot know that a killed node stays away, and names it until it has forgotten it.
+        missing = set(re.findall(r"^(\S+) has not confirmed", done.stdout, re.MULTILINE))
+        is_complete = confirmed == {site.member.name for site in self.sites} and missing <= self.killed
+        if not is_complete or done.returncode != (EXIT_UNCONFIRMED if missing else 0):
+            raise RuntimeError(f"shoal cache purge {' '.join(flags)} at {member.name}: {done.returncode}\n{done.stdout}")
 
-    def events(self, number: int) -> list[tuple[str, Callable[[], object]]]:
-        member, restarted = self.sites[number % len(self.sites)].member, self.sites[LASTING:]
+    def hand_over(self, site: Site, end: Callable[[], None], successor: members.Member) -> None:
+        try:
+            end()
+        finally:
+            # A bad exit fails the event, but the run goes on with five nodes.
+            if not site.member.present():
+                site.member = successor
+                successor.start()
+                successor.process.wait_until_ready(60)
+                site.begin_calls(self.until)
+                members.wait_until_joined([site.member for site in self.sites])
+
+    def replace(self, site: Site, end: Callable[[], None], number: int) -> None:
+        old = site.member
+        new = members.Member(self.folder, f"{site.name}-{number}", old.region, old.origin, old.settings)
+        cluster.invite(self.folder, self.sites[0].member, new)
+        if end == site.kill:
+            self.killed.add(old.name)
+        self.hand_over(site, end, new)
+        shutil.rmtree(self.folder / old.name)
+
+    def turnover(self, number: int) -> Event:
+        """Three sites and four turns, so that each site meets each kind."""
+        site = self.sites[LASTING + number % (len(self.sites) - LASTING)]
+        if number % 2:
+            return "restarts", lambda: self.hand_over(site, site.drain, site.member)
+        if number % 4:
+            return "replacements after SIGTERM", lambda: self.replace(site, site.drain, number)
+        return "replacements after SIGKILL", lambda: self.replace(site, site.kill, number)
+
+    def events(self, number: int) -> list[Event]:
+        member = self.sites[number % len(self.sites)].member
 
         def change(document: int, *flags: str) -> None:
             self.apply(member, f"routes-{document}", routes(document, number), *flags)
@@ -188,10 +239,10 @@ class Operator:
         return [
             ("reloads", lambda: self.reload(member, number)),
             ("applies", lambda: change(2 * number % DOCUMENTS)),
-            ("purges", lambda: member.command("cache", "purge", "--route", f"r{number % (ROUTES // 5)}")),
+            ("purges", lambda: self.purge(member, "--route", f"r{number % (ROUTES // 5)}")),
             ("applies", lambda: change((2 * number + 1) % DOCUMENTS, "--now")),
-            ("purges", lambda: member.command("cache", "purge", "--all")),
-            ("restarts", lambda: self.restart(restarted[number % len(restarted)])),
+            ("purges", lambda: self.purge(member, "--all")),
+            self.turnover(number),
         ]
 
     def work(self) -> None:
@@ -218,7 +269,7 @@ def watch(sites: list[Site], until: float, ended: threading.Event, file: Path | 
                 # A node that is being restarted has no process, or one without memory.
                 with contextlib.suppress(OSError, AttributeError):
                     files = len(os.listdir(f"/proc/{process.pid}/fd"))
-                    samples.append(Sample(round(time.monotonic() - begun, 1), site.member.name, round(process.resident_mib()[0], 2), files))
+                    samples.append(Sample(round(time.monotonic() - begun, 1), site.name, round(process.resident_mib()[0], 2), files))
                     lines.write(json.dumps(samples[-1]._asdict()) + "\n")
     return samples
 
@@ -230,13 +281,13 @@ def medians(samples: list[Sample], field: str, seconds: float, parts: int) -> li
 
 
 def judge(promises: node.Promises, sites: list[Site], samples: list[Sample], seconds: float) -> None:
-    by_node = {site.member.name: [one for one in samples if one.name == site.member.name] for site in sites}
+    by_node = {site.name: [one for one in samples if one.name == site.name] for site in sites}
     for field, what, digits in (("mib", "MiB resident", 1), ("files", "open files", 0)):
         print(f"{what}: the median of each eighth of the run, and the most")
         for number, (name, series) in enumerate(by_node.items()):
             eighths = "".join(f"{value:8.{digits}f}" for value in medians(series, field, seconds, 8))
             most = max((getattr(one, field) for one in series), default=float("nan"))
-            print(f"  {name} {eighths}  |{most:8.{digits}f}{'' if number < LASTING else '  restarted'}")
+            print(f"  {name} {eighths}  |{most:8.{digits}f}{'' if number < LASTING else '  restarted and replaced'}")
     for name, series in list(by_node.items())[:LASTING]:
         _, early, _, late = medians(series, "mib", seconds, 4)
         line = f"{name}: {early:.1f} MiB in the second quarter, {late:.1f} in the last: {100 * (late / early - 1):+.1f} %"
@@ -284,7 +335,7 @@ def soak(promises: node.Promises, sites: list[Site], operator: Operator, seconds
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--minutes", type=float, default=40)
+    parser.add_argument("--minutes", type=float, default=60)
     parser.add_argument("--rate", type=int, default=1_000, help="requests a second, of all nodes together")
     parser.add_argument("--samples", type=Path, help="a file that gets every sample as a line of JSON")
     options = parser.parse_args()

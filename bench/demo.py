@@ -101,7 +101,7 @@ def agrees(promises, demo, when, begun, slack=2):
         least = said["admitted"] - admitted
         most = least + said["may_exceed_by"]
         kept = least <= after + slack and most >= before - slack
-        promises.keep(kept, f"{when}: {name} says {least} to {most} were admitted, the service counted {before} to {after}{', partitioned' if said['partitioned'] else ''}")
+        promises.keep(kept, f"{when}: {name} says {least} to {most} were admitted, the service counted {before} to {after}{', partitioned' if said.get('partitioned') else ''}")
 
 
 def main():
@@ -130,6 +130,8 @@ def main():
             promises.keep(rate <= 1.6 * RATE, f"both sides together let {rate:.1f}/s through")
             agrees(promises, demo, "cut off", begun)
             demo.break_("heal")
+            # Healing also ends the flood.
+            demo.break_("flood")
             time.sleep(1)
             rates = [through(demo, 3) for _ in range(3)]
             promises.keep(min(rates) >= 0.75 * RATE, f"from a second after the cut on, {', '.join(f'{rate:.1f}' for rate in rates)}/s get through")

@@ -20,7 +20,6 @@ from shop import Endpoint, asking
 
 ENDPOINTS = 3
 TOKEN = "a token for drills, which nobody has to guess"
-# Drills count as failures: more than a quarter of the children of one supervisor in ten seconds would take it along.
 PACE = 0.75
 
 FILE = """
@@ -91,16 +90,22 @@ def covers(above, below):
     return below == above or below.startswith(above + "/")
 
 
+def pause_after(name, ids):
+    """Drills count as failures: more than five, and more than a quarter, of a supervisor's children in ten seconds would take it along."""
+    children = sum(other.rpartition("/")[0] == name.rpartition("/")[0] for other in ids)
+    return PACE if children <= 5 else max(PACE, 11 / max(5, children // 4))
+
+
 def kill_everybody(promises, desk, rate, plain):
     before = desk.settled(set(desk.actors()))
     ids, wrong, untold = set(before), [], []
-    seconds = len(ids) * PACE * 1.6 + 5
+    seconds = sum(pause_after(name, ids) for name in ids) * 1.6 + 5
     begun = time.monotonic() + 0.5
     with asking(plain, rate, begun, seconds) as over:
         time.sleep(1.5)
         expected = {name: actor["restarts"] for name, actor in before.items()}
         for name in sorted(ids):
-            next_at = time.monotonic() + PACE
+            next_at = time.monotonic() + pause_after(name, ids)
             desk.drill(name, "kill")
             expected = {other: count + covers(name, other) for other, count in expected.items()}
             until = time.monotonic() + 10

@@ -60,11 +60,14 @@ limit = "30/s burst 30 per client"
 id = "orders"
 match = "/orders"
 respond = { body = "none so far" }
+"""
 
+# A fixed response is no error, whatever its status, so this route has an endpoint that answers 500.
+BROKEN = """
 [[route]]
 id = "broken"
 match = "/broken"
-respond = { status = 500, body = "sorry" }
+service = "shop"
 """
 
 ALONE = """
@@ -174,7 +177,7 @@ def requests(sums: Sums) -> int:
 
 
 def sums_in_cluster(promises: node.Promises, folder: Path, origin: int) -> None:
-    with cluster.cluster(folder, [("eu", 3), ("us", 2)], "1h", origin, rest=ROUTES) as members, contextlib.ExitStack() as ending:
+    with cluster.cluster(folder, [("eu", 3), ("us", 2)], "1h", origin, rest=ROUTES + BROKEN) as members, contextlib.ExitStack() as ending:
         ways = roads.Roads([member.peer for member in members])
         ending.callback(ways.end)
         for member, port in zip(members, ways.ports):
@@ -199,6 +202,9 @@ def sums_in_cluster(promises: node.Promises, folder: Path, origin: int) -> None:
             line = f"{event}: {requests(expected):,} requests were answered, and the nodes report {[requests(sums) for sums, _ in got]}"
             doubted = set().union(*(names for _, names in got))
             promises.keep(all(sums == expected for sums, _ in got) and not doubted, f"{line}, row by row {doubted or ''}")
+            wrong = {(key, sums[key]) for sums, _ in got for key in sums | expected if sums[key] != expected[key]}
+            for key, count in sorted(wrong)[:6]:
+                print(f"        {key}: {count:,} reported, {expected[key]:,} answered")
 
         for member in members:
             start(member)
@@ -418,6 +424,7 @@ def main() -> None:
     parser.add_argument("--keep", type=Path)
     arguments = parser.parse_args()
     promises, origin = node.Promises(), shop.Endpoint(node.ports(1)[0])
+    origin.fall_sick()
     try:
         if "cluster" in arguments.parts or not arguments.parts:
             with node.folder() as folder:

@@ -31,6 +31,8 @@ class Outcome(NamedTuple):
     due: float
     is_critical: bool
     is_in_time: bool
+    lag: float
+    """Seconds by which this script was late in beginning the request."""
 
 
 def shoal(folder: Path, is_protected: bool) -> list[str]:
@@ -96,12 +98,12 @@ async def load(capacity: float, times: float, in_time: float) -> list[Outcome]:
                 await reader.readexactly(int(head.partition(b"content-length:")[2].split(b"\r\n")[0]))
         except (OSError, TimeoutError, ValueError, asyncio.IncompleteReadError):
             writer.close()
-            return Outcome(due, is_critical, False)
+            return Outcome(due, is_critical, False, began - start - due)
         if b"connection: close" in head:
             writer.close()
         else:
             idle.append((reader, writer))
-        return Outcome(due, is_critical, head[9:12] == b"200" and loop.time() - began < in_time)
+        return Outcome(due, is_critical, head[9:12] == b"200" and loop.time() - began < in_time, began - start - due)
 
     # The proxy and the endpoint start meanwhile.
     await asyncio.sleep(2)
@@ -131,6 +133,8 @@ def measure(proxy: str, places: int, work: float, times: float) -> str:
                 process.kill()
                 process.wait()
     spike = [outcome for outcome in outcomes if BEFORE + SETTLING <= outcome.due < BEFORE + SPIKE]
+    if (lag := max(outcome.lag for outcome in outcomes)) > 4 * work:
+        print(f"{proxy}: the callers fell {lag:.2f} s behind their schedule, so this row also measures the machine", file=sys.stderr)
     used = sum(outcome.is_in_time for outcome in spike) / (SPIKE - SETTLING) / capacity
     before = share([outcome for outcome in outcomes if outcome.due < BEFORE])
     after = share([outcome for outcome in outcomes if outcome.due >= BEFORE + SPIKE + SETTLING])

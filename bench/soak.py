@@ -191,7 +191,7 @@ class Operator:
         member.command("reload")
 
     def purge(self, member: members.Member, *flags: str) -> None:
-        command = [peers.shoal_binary(), "cache", "purge", *flags, "--admin", f"127.0.0.1:{member.admin}", "--token", cluster.TOKEN]
+        command = [str(peers.shoal_binary()), "cache", "purge", *flags, "--admin", f"127.0.0.1:{member.admin}", "--token", cluster.TOKEN]
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
         confirmed = {name for names in re.findall(r"^purged on (.+)", done.stdout, re.MULTILINE) for name in names.split(", ")}
         # The cluster cannot know that a killed node stays away, and names it until it has forgotten it.

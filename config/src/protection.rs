@@ -5,8 +5,8 @@
 
 use crate::{
     AccessRules, AccountPolicy, AuthProvider, AuthRule, BodyOperation, BodyOperations, ClientAuth, Expression, LimitMode, ListenerConfig,
-    ListenerName, NetworkRules, ProcessorConfig, ProcessorFailure, ProcessorWithRoute, RequiredValues, Route, RouteAction, RouteOperations,
-    RouteRules,
+    ListenerName, NetworkRules, ProcessorConfig, ProcessorFailure, ProcessorWithRoute, RequestRewrite, RequiredValues, Route, RouteAction,
+    RouteOperations, RouteRules,
 };
 use std::{collections::HashSet, sync::Arc};
 
@@ -28,6 +28,8 @@ pub struct Protection<'r> {
     listeners: &'r [Arc<ListenerConfig>],
     listens_on: &'r [ListenerName],
     refuses_all: bool,
+    /// How the path of an endpoint or a file is made. `None` if the route asks neither.
+    request: Option<&'r RequestRewrite>,
     account: Option<&'r AccountPolicy>,
     operations: OperationList<'r>,
     /// For an operation of `operations_by` or `mcp`: the rules of its route, which hold as well.
@@ -66,6 +68,8 @@ pub enum Guard {
     Account,
     /// The route's listeners refuse revoked client certificates.
     Revocations,
+    /// The endpoint's path has a value of the caller.
+    OwnPath,
 }
 
 impl Route {
@@ -82,6 +86,7 @@ impl Route {
             operations,
             operation,
             matcher,
+            request,
             // Each version and operation is a route with a protection of its own.
             versions: _,
             // These refuse a request for its form or for the load, whoever its caller is.
@@ -107,7 +112,6 @@ impl Route {
             announcements: _,
             limit_headers: _,
             cors: _,
-            request: _,
             response: _,
             compress: _,
             cache: _,
@@ -165,6 +169,7 @@ impl Route {
             listeners: &[],
             listens_on: &matcher.listeners,
             refuses_all,
+            request: matches!(action, RouteAction::Forward(_) | RouteAction::Files).then_some(&**request),
             account: self.account().map(|account| &**account),
         }
     }
@@ -210,6 +215,7 @@ impl<'r> Protection<'r> {
             listeners: &[],
             listens_on: &[],
             refuses_all: false,
+            request: None,
             account: None,
             operations: OperationList::Any,
             of_route: None,
@@ -229,10 +235,25 @@ impl<'r> Protection<'r> {
     /// compared is included.
     pub fn lacks_of(self, other: Self) -> impl Iterator<Item = Guard> {
         use Guard::{
-            Account, Allow, Claims, Conditions, Credentials, Deny, Operations, Processors, Providers, Refusal, Revocations, Roles, Scopes,
+            Account, Allow, Claims, Conditions, Credentials, Deny, Operations, OwnPath, Processors, Providers, Refusal, Revocations, Roles,
+            Scopes,
         };
-        let all =
-            [Refusal, Credentials, Providers, Scopes, Roles, Claims, Allow, Deny, Conditions, Processors, Operations, Account, Revocations];
+        let all = [
+            Refusal,
+            Credentials,
+            Providers,
+            Scopes,
+            Roles,
+            Claims,
+            Allow,
+            Deny,
+            Conditions,
+            Processors,
+            Operations,
+            Account,
+            Revocations,
+            OwnPath,
+        ];
         let is_kept = move |guard| other.stages().all(|wanted| self.stages().any(|own| own.keeps(guard, wanted)));
         all.into_iter().filter(move |guard| !self.refuses_all && !is_kept(*guard))
     }
@@ -257,6 +278,10 @@ impl<'r> Protection<'r> {
                 let was_unchecked = |name: &ListenerName| other.revocation_checks().any(|(own, has_list)| own == name && !has_list);
                 !other.checks_revocations() || self.revocation_checks().all(|(name, has_list)| has_list || was_unchecked(name))
             }
+            Guard::OwnPath => self
+                .request
+                .zip(other.request)
+                .is_none_or(|(own, other)| other.identity_in_path().all(|wanted| own.identity_in_path().any(|value| value == wanted))),
             Guard::Refusal => !other.refuses_all,
             Guard::Credentials => {
                 let is_for_exempt = !self.networks.allow.is_empty() && is_within(&self.networks.allow, exempt);
@@ -392,6 +417,7 @@ impl Guard {
             Self::Processors => "process",
             Self::Operations => "operations",
             Self::Account => "account",
+            Self::OwnPath => "request.path",
             Self::Revocations => "client_crl",
         }
     }

@@ -163,7 +163,8 @@ fn compile(
     if template.variables().any(|name| name == "claim") {
         r.header_names.read_claim(ClaimRead::All);
     }
-    let text = SentText { text: &file.source, at: file.at, is_file: true, path };
+    let without_comments: String = file.source.split("#}").map(|part| part.split("{#").next().unwrap_or_default()).collect();
+    let text = SentText { text: &without_comments, at: file.at, is_file: true, path };
     text.warn_of_placeholders(&[], "a template has double braces, as in {{ claim.sub }}", r);
     Some(template)
 }

@@ -223,7 +223,8 @@ section! {
         file: super::choice::PageFile,
         /// File with a Jinja template that [writes the body for each caller](by-caller.md#answer-from-a-template), instead of `body`.
         template: super::bodies::TemplateFile,
-        /// `Content-Type` header of the response. With `template`, the default is `application/json`.
+        /// `Content-Type` header of the response. With `template`, the default is JSON, unless the name ends in `.html`, `.txt` or `.xml`,
+        /// with or without `.j2`.
         content_type: HeaderValueText = "text/plain; charset=utf-8",
     }
 }

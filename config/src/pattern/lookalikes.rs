@@ -15,6 +15,8 @@ static LOOKALIKE: LazyLock<Regex> = LazyLock::new(|| {
         r#"\{ *[A-Za-z_][^{}"' ,=;]* *(?:\}|$)"#,
         // nginx and APISIX: `$remote_addr`, `$1`.
         r"\$[A-Za-z_][A-Za-z0-9_]{2,}|\B\$[1-9](?:$|[/?&-])",
+        // Azure API Management: `@(context.User.Id)`.
+        r"^@\(.+\)$",
         // Envoy and HAProxy: `%REQ(host)%`, `%DOWNSTREAM_REMOTE_ADDRESS%`, `%[src]`.
         r"%[A-Z_]+\([^%]*\)%|%[A-Z]+_[A-Z_]+%|%(?:HOSTNAME|PROTOCOL)%|%\[[^\]]+\]",
     ];

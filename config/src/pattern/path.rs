@@ -210,12 +210,26 @@ pub(crate) fn parse_path_template(text: &str, query: bool) -> Result<ParsedPathT
             };
             // The check of the route finds out which names are values of the caller, and whether they are allowed.
             let name = &inner[..end];
+            if let Some(meant) = super::meant_placeholder(name).filter(|meant| meant.starts_with("{claim.") && *meant != left[..end + 2])
+                && !is_capture_name(name)
+            {
+                return Err(PatternError::new(
+                    codes::BAD_CAPTURE,
+                    at..at + end + 2,
+                    format!("`{name}` is no placeholder"),
+                    format!("write {meant}"),
+                ));
+            }
             let name = if crate::ValueTemplatePart::of_prefixed_name(name).is_some() { name.into() } else { capture_name(name, at + 1)? };
             captures.push((Arc::clone(&name), at..at + end + 2));
             parts.push(PathTemplatePart::Capture(name));
             at += end + 2;
         } else {
             let end = left.find('{').unwrap_or(left.len());
+            if let (Some(mark), false) = (left[..end].find('?'), query) {
+                let help = "write parameters into `request.query.set`, or into `to` of a redirect; %3F is the sign itself";
+                return Err(PatternError::new(codes::BAD_PATH, at + mark..at + mark + 1, "`?` is not allowed in a path", help));
+            }
             let allowed = |byte: u8| byte == b'/' || is_segment_byte(byte);
             let allowed_with_query = |byte: u8| byte == b'?' || byte == b'/' || is_segment_byte(byte);
             let literal =

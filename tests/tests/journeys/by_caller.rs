@@ -2,7 +2,7 @@
 
 use proptest::{prelude::*, strategy::ValueTree as _, test_runner::TestRunner};
 use serde_json::{Value, json};
-use shoal_tests::{Answer, Gateway, Origin, ask, in_front_of, input_size, request};
+use shoal_tests::{Answer, Gateway, Origin, ask, in_front_of, request};
 use std::collections::HashSet;
 use tempfile::TempDir;
 
@@ -39,11 +39,15 @@ impl Site {
         Self::start(|url| in_front_of(url, &keys.replace("$URL", url)), files).await
     }
 
-    async fn get(&self, target: &str, mut claims: Value) -> Answer {
+    async fn get(&self, target: &str, claims: Value) -> Answer {
+        self.send(&format!("GET {target}"), claims).await
+    }
+
+    async fn send(&self, line: &str, mut claims: Value) -> Answer {
         claims["client_id"] = "shop".into();
-        let key = jsonwebtoken::EncodingKey::from_secret(SECRET.as_bytes());
+        let key = jsonwebtoken::EncodingKey::from_secret(SECRET.as_bytes()).expect("a key");
         let token = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).expect("a token");
-        ask(self.gateway.main(), request(&format!("GET {target}"), &[&format!("authorization: Bearer {token}")], "")).await
+        ask(self.gateway.main(), request(line, &[&format!("authorization: Bearer {token}")], "")).await
     }
 
     /// The body of a success, or the code of an error.
@@ -58,7 +62,7 @@ async fn callers_of_a_cached_me_get_only_their_own_response_and_no_claim_leaves_
     let pieces = ["a", "A", "b", "a", "7", ".", "..", "/", "\\", "%", "%2e", "%2F", "%61", ";", "?", "#", " ", "|", "@", "é", "\n", "{x}"];
     let subjects = prop::collection::vec(prop::sample::select(pieces.to_vec()), 0..4).prop_map(|pieces| pieces.concat());
     let mut runner = TestRunner::default();
-    let subjects = prop::collection::vec(subjects, input_size(80, 400)).new_tree(&mut runner).expect("subjects").current();
+    let subjects = prop::collection::vec(subjects, 200).new_tree(&mut runner).expect("subjects").current();
     for keys in ["cache.per = 'all'", "cache.per = 'client'\ntransparent = true"] {
         let site = Site::with_route(&format!("request.path = '/users/{{claim.user}}/profile'\n{keys}"), &[]).await;
         let mut served = HashSet::new();
@@ -117,10 +121,13 @@ async fn neither_a_kept_slash_nor_a_capture_leads_to_another_caller() {
 async fn a_claim_does_not_choose_another_operation_of_the_services_document() {
     let read = json!({ "get": { "responses": {} } });
     let document = json!({ "openapi": "3.0.3", "info": {}, "paths": { "/users/{id}": read, "/users/all": read } }).to_string();
-    let route = "openapi = '$DIR/api.json'\n[[route]]\nmatch = '/me'\nservice = 's'\nrequest.path = '/users/{claim.user}'";
-    let site = Site::start(|url| format!("[service.s]\nendpoints = ['{url}']\n{route}"), &[("api.json", &document)]).await;
-    assert_eq!(site.outcome("/me", json!({ "user": "ann" })).await, "/users/ann");
-    assert_eq!(site.outcome("/me", json!({ "user": "all" })).await, "E4303");
+    for way in ["service = 's'", "service = 'plain'\noperations_by = 'client'\noperations.shop.service = 's'"] {
+        let route = format!("openapi = '$DIR/api.json'\n[[route]]\nmatch = '/me'\n{way}\nrequest.path = '/users/{{claim.user}}'");
+        let route = route + "\n[service.plain]\nendpoints = ['http://127.0.0.1:1']";
+        let site = Site::start(|url| format!("[service.s]\nendpoints = ['{url}']\n{route}"), &[("api.json", &document)]).await;
+        assert_eq!(site.outcome("/me", json!({ "user": "ann" })).await, "/users/ann");
+        assert_eq!(site.outcome("/me", json!({ "user": "all" })).await, "E4303");
+    }
 }
 
 #[tokio::test]
@@ -167,5 +174,25 @@ async fn a_template_answers_each_caller_privately_with_its_values_as_text() {
         assert_eq!(answer.text(), expected);
         assert_eq!(["content-type", "cache-control"].map(|name| answer.fields.get(name)), [Some(content_type), Some("private")]);
         assert_eq!(site.outcome("/7", json!({})).await, "E4008");
+    }
+}
+
+#[tokio::test]
+async fn a_template_sees_no_credential_and_has_the_type_that_its_name_says() {
+    let site =
+        Site::start(|_| "[[route]]\nmatch = '/'\nrespond.template = '$DIR/a.txt.j2'".into(), &[("a.txt.j2", "of {{ headers }}")]).await;
+    let answer = site.get("/", json!({})).await;
+    assert!(answer.text().contains("host") && !answer.text().contains("Bearer"), "{}", answer.text());
+    assert_eq!(answer.fields.get("content-type"), Some("text/plain; charset=utf-8"));
+}
+
+#[tokio::test]
+async fn messages_with_one_id_for_the_paths_of_two_tenants_are_both_delivered() {
+    let keys = "[node]\nstate_dir = '$DIR/state'\n[queue.q]\ndeliver.service = 's'\n\
+                [[route]]\nmatch = '/{id}'\nenqueue = { queue = 'q', id = 'path:id' }\nrequest.path = '/{claim.tenant}'";
+    let site = Site::start(|url| format!("[service.s]\nendpoints = ['{url}']\n{keys}"), &[]).await;
+    for tenant in ["acme", "globex"] {
+        assert_eq!(site.send("POST /7", json!({ "sub": "ann", "tenant": tenant })).await.status, 202);
+        site.origin.until("the tenant's message", |request| request.target == format!("/{tenant}")).await;
     }
 }

@@ -49,7 +49,12 @@ pub(super) fn unknown_names(
 ) -> Vec<FileMistake> {
     let body = (role != TemplateRole::OwnResponse).then_some("body");
     let status = (role == TemplateRole::Response).then_some("status");
-    let known = || body.into_iter().chain(VARIABLES).chain(RequestVariable::ALL.map(RequestVariable::as_str)).chain(status);
+    let known = || {
+        body.into_iter()
+            .chain(VARIABLES)
+            .chain(RequestVariable::ALL.map(RequestVariable::as_str).into_iter().filter(|name| !VARIABLES.contains(name)))
+            .chain(status)
+    };
     let mut unknown = BTreeSet::new();
     for name in names {
         let mut parts = name.split('.');

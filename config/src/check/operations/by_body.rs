@@ -37,7 +37,7 @@ pub(in crate::check) fn add(route: &mut Route, table: &RouteTable, known: &mut C
     }
     let mut routes = Vec::new();
     for (index, (name, settings)) in table.operations.0.iter().enumerate() {
-        check_name(name, index, table, r);
+        check_name(name, index, &by, table, r);
         routes.extend(operation(route, &by, name, settings, table, known, r).map(Arc::new));
     }
     let deciding = match &by {
@@ -123,7 +123,7 @@ fn obstacle(route: &Route, table: &RouteTable) -> Option<(&'static str, &'static
     })
 }
 
-fn check_name(name: &Spanned<Arc<str>>, index: usize, table: &RouteTable, r: &mut ConfigReader<'_>) {
+fn check_name(name: &Spanned<Arc<str>>, index: usize, by: &OperationSelector, table: &RouteTable, r: &mut ConfigReader<'_>) {
     if index == OPERATIONS_MAX {
         r.problems.error(codes::OUT_OF_RANGE, name.at, format!("a route has at most {OPERATIONS_MAX} such operations")).help("use \"*\"");
     }
@@ -134,7 +134,7 @@ fn check_name(name: &Spanned<Arc<str>>, index: usize, table: &RouteTable, r: &mu
         r.problems.error(codes::BAD_TEXT, name.at, "`*` stands alone, for all other values").help("write each name in full");
     }
     let earlier = table.operations.0[..index.min(OPERATIONS_MAX)].iter().find(|(earlier, _)| earlier.eq_ignore_ascii_case(name));
-    if let Some((earlier, _)) = earlier {
+    if let (Some((earlier, _)), None) = (earlier, by.identity()) {
         r.problems
             .error(codes::DUPLICATE_KEY, name.at, "this operation is named twice, in two cases")
             .help("join the two")

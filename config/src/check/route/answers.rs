@@ -73,7 +73,13 @@ pub(super) fn respond(table: &Spanned<RespondTable>, path: Option<&PathPattern>,
             problem.help("remove the others");
         }
         if !table.meta.is_written("content_type") {
-            response.content_type = http::HeaderValue::from_static("application/json");
+            response.content_type =
+                http::HeaderValue::from_static(match file.written.rsplit('.').find(|ending| !["j2", "jinja", "jinja2"].contains(ending)) {
+                    Some("html") => "text/html; charset=utf-8",
+                    Some("txt") => "text/plain; charset=utf-8",
+                    Some("xml") => "application/xml",
+                    _ => "application/json",
+                });
         }
         let content_type = Spanned { value: response.content_type.clone(), at: table.content_type.at };
         response.template = Some(Arc::new(bodies::own_response(file, content_type, path, r)?));

@@ -1,7 +1,8 @@
 //! Checks the values of the caller's identity that choose a route's path or operation.
 
 use crate::{
-    AuthMethod, AuthProvider, AuthRule, LimitMode, PathPattern, PathTemplate, PathTemplatePart, RequestVariable, Route, ValueTemplatePart,
+    AuthMethod, AuthProvider, AuthRule, LimitMode, OTHER_OPERATIONS, PathPattern, PathTemplate, PathTemplatePart, RequestVariable, Route,
+    ValueTemplatePart,
     check::{limit, oauth},
     file::{ConfigReader, text::PathTemplateText},
     header_names::ClaimRead,
@@ -33,6 +34,12 @@ pub(super) fn path_template(written: &Spanned<PathTemplateText>, path: Option<&P
             r.problems.error(codes::CONTRADICTION, written.at, message).help("write a slash between them, as in /users/{claim.sub}/{id}");
         }
     }
+    let is_rest =
+        |part: &PathTemplatePart| matches!((part, &path.catch_all), (PathTemplatePart::Capture(name), Some(rest)) if *name == rest.0);
+    if template.0.iter().skip_while(|part| !is_rest(part)).any(|part| matches!(part, PathTemplatePart::Identity(_))) {
+        let message = "a value of the caller follows the rest of the path, so a caller could write another value in its place";
+        r.problems.error(codes::CONTRADICTION, written.at, message).help("write it first, as in /users/{claim.sub}/{rest}");
+    }
     template
 }
 
@@ -48,13 +55,14 @@ pub(super) fn check_capture(name: &str, at: Span, path: &PathPattern, r: &mut Co
 
 /// Warns of a value that no provider of the route gives, or that two issuers give.
 pub(super) fn check_providers(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
+    warn_of_replaced_path(route, at, r);
     let all = [route].into_iter().chain(route.inner_routes().map(|inner| &**inner));
     // An operation of an OpenAPI document may have other providers than its route.
     for route in all.filter(|route| route.operations.is_none() && route.versions.is_none()) {
         for value in route.choosing_values() {
             let giving: Vec<&AuthProvider> = route.providers.iter().map(|it| &**it).filter(|it| gives(it, value)).collect();
             if giving.is_empty() && !r.has_only_some {
-                let message = format!("no provider of `{}` gives {value}, so its requests are refused", route.id);
+                let message = format!("no enforced provider of `{}` gives {value}, so requests without it are refused", route.id);
                 r.problems.warning(codes::NO_EFFECT, at, message).help("name one in `auth` that has this value and is not in shadow mode");
                 return;
             }
@@ -64,6 +72,20 @@ pub(super) fn check_providers(route: &Route, at: Span, r: &mut ConfigReader<'_>)
                 r.problems.warning(codes::SHARED_NAMES, at, message).help(help);
                 return;
             }
+        }
+    }
+}
+
+/// Warns of a version, an operation or a fallback whose own path lacks the value that keeps the route's callers apart.
+fn warn_of_replaced_path(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
+    for inner in [route].into_iter().chain(route.inner_routes().map(|inner| &**inner)) {
+        let Some(value) = route.request.identity_in_path().chain(inner.request.identity_in_path()).next() else { continue };
+        let is_for_one = inner.body_operation().is_some_and(|own| own.by.identity() == Some(value) && &*own.name != OTHER_OPERATIONS);
+        let mut requests = inner.fallbacks().iter().map(|fallback| &fallback.request).chain([&*inner.request]);
+        if !is_for_one && requests.any(|request| request.path.is_some() && request.identity_in_path().next().is_none()) {
+            let message = format!("`{}` or its fallback replaces the path with one that lacks {value}", inner.id);
+            r.problems.warning(codes::NO_EFFECT, at, message).help("write the value into that path too, or give it a route of its own");
+            return;
         }
     }
 }

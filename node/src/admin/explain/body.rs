@@ -32,11 +32,12 @@ impl ExplainedBody {
             let used = &operation.document.used;
             in_mode(format!("{} {} of {}", operation.described().method, operation.path(), used.document.file), used.mode)
         });
+        let own = route.response_template().map(|template| format!("template {}", template.file));
         let (sends, content_type) = prospect.sent.unzip();
         let explained = Self {
             checks: operation.into_iter().chain(route.validate.iter().map(|it| in_mode(it.file.to_string(), it.mode))).collect(),
             request: route.request.body.iter().flat_map(changes).collect(),
-            response: route.response.body.iter().flat_map(changes).collect(),
+            response: route.response.body.iter().flat_map(changes).chain(own).collect(),
             errors,
             shadow: prospect.shadow,
             sends: sends.map(|body| String::from_utf8_lossy(&body).into_owned()),

@@ -55,7 +55,10 @@ pub(super) fn compare(
 
 fn example(request: &SampledRequest, before: &Replay, after: Option<&Replay>) -> ExampleRequest {
     let identity = after.and_then(|after| after.steps.identity.as_ref()).or(before.steps.identity.as_ref()).or(request.identity());
+    let shows_caller = |replay: &Replay| replay.steps.route.as_ref().is_some_and(|route| route.choosing_values().next().is_some());
     let endpoint_paths = match (&before.outcome, after.map(|after| &after.outcome)) {
+        // Viewers read this report, and may not see claims.
+        _ if shows_caller(before) || after.is_some_and(shows_caller) => None,
         (Outcome::Forward { target: old, .. }, Some(Outcome::Forward { target: new, .. })) if old.path() != new.path() => {
             Some((old.path().to_string(), new.path().to_string()))
         }

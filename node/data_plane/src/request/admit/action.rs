@@ -165,6 +165,7 @@ pub(in crate::request) fn forward_target<'a>(
 #[cold]
 fn check_operation(route: &Route, checked: &CheckedRequest<'_>, path: &PathAndQuery, parts: &Parts) -> Result<(), Rejection> {
     let document = route.operation.as_ref().map(|it| &it.document).or_else(|| Some(&route.operations.as_ref()?.document));
+    let document = route.service_document().or(document);
     let (Some(document), Some(value)) = (document, route.request.identity_in_path().next()) else { return Ok(()) };
     let find = |path: &str| document.used.document.find(route.request.method_for(&parts.method), document.below_base(path)?).ok();
     if document.is_of_service && find(path.path()) != find(&transform::rewritten_path(route, &checked.path, PathOwner::Anyone)?) {

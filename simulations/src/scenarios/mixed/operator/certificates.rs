@@ -35,7 +35,7 @@ impl Operator {
     pub(super) async fn revoke_a_certificate(&mut self) -> turmoil::Result {
         let ca = Ca::new()?;
         let nodes = Vec::from_iter(self.machines.running.iter().copied());
-        let tls = format!("cert = 'server.pem', client_ca = 'ca.pem', client_crl = '{LIST_FILE}'");
+        let tls = format!("cert = 'server.pem', key = 'server.pem', client_ca = 'ca.pem', client_crl = '{LIST_FILE}'");
         for node in nodes.iter().copied() {
             self.machines.write(node, "/etc/shoal/server.pem", &(ca.issue(SERVER)?.pem() + &key(SERVER)?.serialize_pem()));
             self.machines.write(node, "/etc/shoal/ca.pem", &ca.0.pem());

@@ -5,7 +5,7 @@ use crate::{
     bodies::json_field,
     cache::key::KeyWriter,
     queues::{FormerKey, MessageId},
-    request::{AdmittedRequest, RequestContext, features::cache, send::prepare::PreparedForward},
+    request::{AdmittedRequest, RequestContext, caller_values, features::cache, send::prepare::PreparedForward},
 };
 use actors::credentials::identity::Credential;
 use aws_lc_rs::digest;
@@ -49,6 +49,12 @@ pub(super) fn of(
         let is_replaceable = matches!(own.credential, Credential::ApiKey(_) | Credential::Certificate(_));
         by_client.add(&*own.client.name).add(if is_replaceable { "" } else { own.credential.id() });
         by_client.add_optional(own.claims.text("sub").as_deref());
+    }
+    // One caller may write for several tenants.
+    for value in route.choosing_values() {
+        let text = admitted.identity.as_deref().and_then(|identity| caller_values::text(value, identity, route));
+        by_credential.add_optional(text.as_deref());
+        by_client.add_optional(text.as_deref());
     }
     let [former_id, id] = [by_credential.finish(), by_client.finish()].map(|caller| {
         let hash = digest::digest(&digest::SHA256, &[&caller.to_le_bytes()[..], &key].concat());

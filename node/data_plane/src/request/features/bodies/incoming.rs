@@ -1,6 +1,6 @@
 //! The synchronous part of handling a request on a route that validates or edits bodies.
 
-use super::variables::RequestValues;
+use super::{own_response, variables::RequestValues};
 use crate::{
     bodies::{
         content_head::ContentHead,
@@ -56,6 +56,9 @@ pub fn prospect(
     request_id: &RequestId,
     body: Option<Bytes>,
 ) -> Result<BodyProspect, Rejection> {
+    if let Some(template) = admitted.live_route.route.response_template() {
+        own_response::render(template, admitted, parts, request_id).map_err(own_response::rejection)?;
+    }
     let Some(incoming) = IncomingRequest::of(admitted, parts, request_id) else { return Ok(BodyProspect::default()) };
     let shadow = incoming.check_head(&|_| true)?;
     let rules = incoming.rules();

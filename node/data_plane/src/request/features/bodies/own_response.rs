@@ -1,11 +1,14 @@
 //! Writes the response of a route with `respond.template`.
 
-use super::{template_context, variables::RequestValues};
+use super::variables::RequestValues;
 use crate::{
     bodies::{fault::BodyFault, work},
-    request::{AdmittedRequest, Rejection, RequestContext, ResponseBody, rejection::ValueRefusal, transform},
+    request::{
+        AdmittedRequest, Rejection, RequestContext, ResponseBody, rejection::ValueRefusal, template_context::TemplateContext, transform,
+    },
+    telemetry::request_id::RequestId,
 };
-use config::{DirectResponse, TemplateFailure};
+use config::{BodyTemplate, DirectResponse, TemplateFailure};
 use http::{HeaderValue, Response, header, request::Parts};
 use minijinja::Value;
 
@@ -17,19 +20,41 @@ pub(in crate::request) fn own_response(
     context: &mut RequestContext,
 ) -> Result<Response<ResponseBody>, Rejection> {
     let template = respond.template.as_ref().expect("only a route with a template comes here");
-    let (method, headers) = (&parts.method, &parts.headers);
-    let values = RequestValues { template: template_context(admitted, context), method, headers, status: None, masks_secrets: false };
-    let variables = Value::from_pairs(template.variables().filter_map(|name| Some((name, values.variable(name)?))));
-    let body = work::render_quickly(template, variables).map_err(|failure| {
+    let body = render(template, admitted, parts, context.request_id()).map_err(|failure| {
         context.report.body_problem = Some(BodyFault::Template(failure.clone()).operator_text().into());
-        match failure {
-            TemplateFailure::Values { what, .. } => Rejection::from(ValueRefusal::Template(what)),
-            TemplateFailure::Character => ValueRefusal::Template("a value has a control character".into()).into(),
-            TemplateFailure::OutOfFuel | TemplateFailure::Malformed => BodyFault::Template(TemplateFailure::Malformed).into(),
-        }
+        rejection(failure)
     })?;
-    let mut response = transform::fixed_response(&DirectResponse { body: body.into(), ..respond.clone() }, method);
+    let mut response = transform::fixed_response(&DirectResponse { body: body.into(), ..respond.clone() }, &parts.method);
     // Values are escaped only for the declared type.
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     Ok(response)
+}
+
+pub(super) fn render(
+    template: &BodyTemplate,
+    admitted: &AdmittedRequest<'_>,
+    parts: &Parts,
+    request_id: &RequestId,
+) -> Result<String, TemplateFailure> {
+    let AdmittedRequest { live_route: live, checked, identity, .. } = admitted;
+    // Scripts of a page can read the response, so it gets no credential, not even one that an endpoint would get.
+    let mut headers = parts.headers.clone();
+    for name in live.providers.iter().flat_map(|live| live.provider.headers()) {
+        headers.remove(name);
+    }
+    let usual = [header::AUTHORIZATION, header::PROXY_AUTHORIZATION, header::COOKIE];
+    for name in usual.iter().chain(&live.places.other_key_headers).chain(&live.places.service_headers) {
+        headers.remove(name);
+    }
+    let context = TemplateContext { route: &live.route, checked, identity: identity.as_deref(), request_id };
+    let values = RequestValues { template: context, method: &parts.method, headers: &headers, status: None, masks_secrets: false };
+    work::render_quickly(template, Value::from_pairs(template.variables().filter_map(|name| Some((name, values.variable(name)?)))))
+}
+
+pub(super) fn rejection(failure: TemplateFailure) -> Rejection {
+    match failure {
+        TemplateFailure::Values { what, .. } => ValueRefusal::Template(what).into(),
+        TemplateFailure::Character => ValueRefusal::Template("a value has a control character".into()).into(),
+        TemplateFailure::OutOfFuel | TemplateFailure::Malformed => BodyFault::Template(TemplateFailure::Malformed).into(),
+    }
 }

@@ -27,7 +27,7 @@ fn includes_are_read_in_the_order_of_their_names_and_only_if_they_match() {
         files,
         ["/etc/shoal/one.toml", "/etc/shoal/routes.d/a.toml", "/etc/shoal/routes.d/b.toml", "/etc/shoal/shoal.toml"].map(Path::new)
     );
-    assert_eq!(loaded.folders, [Path::new("/etc/shoal/routes.d")]);
+    assert_eq!(loaded.directories, [Path::new("/etc/shoal/routes.d")]);
 }
 
 #[track_caller]

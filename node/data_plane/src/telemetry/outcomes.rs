@@ -137,6 +137,7 @@ impl Subjects {
                 readings.silent.extend(history.unusual_silence(now).map(|time| (name.clone(), time)));
             }
         }
+        let mut at_failing_service = BTreeMap::new();
         let is_mended =
             |route: Arc<str>, since| histories.get(&(SubjectKind::Route, route)).is_none_or(|(_, it)| it.has_served_after(since));
         for ((kind, name), (counter, history)) in histories.iter().filter(|(_, (_, history))| history.has_had_trouble()) {
@@ -149,6 +150,9 @@ impl Subjects {
             let last = history.last_request();
             let can_be_replaced = matches!(kind, SubjectKind::Provider | SubjectKind::Service) && now >= last + REPLACED_AFTER;
             if !(can_be_replaced && counter.last_route().is_none_or(|route| is_mended(route, last))) {
+                if *kind == SubjectKind::Service && verdict::is_outage(&numbers.interruption) {
+                    at_failing_service.extend(counter.last_route().map(|route| (route, numbers.interruption.usually_unserved)));
+                }
                 let failure_reasons = counter.reasons(Outcome::Failed, true);
                 let refusal_reasons = counter.reasons(Outcome::Refused, numbers.refused_at_known_paths + numbers.interruption.unserved > 0);
                 readings.troubled.push(SubjectOutcomes {
@@ -158,6 +162,12 @@ impl Subjects {
                     refusal_reasons,
                     ..numbers
                 });
+            }
+        }
+        // The callers that a route always refuses itself do not explain what its service now refuses.
+        for route in readings.troubled.iter_mut().filter(|it| it.kind == SubjectKind::Route) {
+            if let Some(usual) = at_failing_service.get(&*route.name) {
+                route.interruption.usually_unserved = route.interruption.usually_unserved.min(*usual);
             }
         }
         readings

@@ -139,6 +139,9 @@ pub enum AccessDenial {
     ClaimTooLong,
 }
 
+/// The name of the client of a token that names none.
+pub const UNNAMED_CLIENT: &str = "-";
+
 impl Identity {
     pub fn new(client: Arc<Client>, credential: Credential, scopes: Vec<Arc<str>>, plan: Option<Arc<str>>) -> Self {
         let scopes_header = (!scopes.is_empty()).then(|| HeaderValue::from_str(&scopes.join(" ")).ok()).flatten();

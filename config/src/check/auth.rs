@@ -1,13 +1,8 @@
 //! Checks the authentication providers of each route, and the scopes, roles and claims that the route requires of callers.
 
-use super::{ConfigDefinitions, webhook};
-use crate::{
-    AccessRules, AuthMethod, AuthProvider, AuthRule, KeyPart, Limit, LimitMode, Route,
-    file::{ConfigReader, RouteTable, auth::AuthChoice},
-    problem::codes,
-    source_text::Span,
-};
+use crate::{AccessRules, AuthMethod, AuthProvider, AuthRule, KeyPart, Limit, LimitMode, RequestVariable, Route, ValueTemplatePart, file::{ConfigReader, RouteTable, auth::AuthChoice}, problem::codes, source_text::Span};
 use std::sync::Arc;
+use super::{ConfigDefinitions, webhook};
 
 /// The value of `auth` for a route without authentication.
 pub(super) const NONE: &str = "none";
@@ -157,7 +152,9 @@ pub(super) fn check_plans(routes: &[Arc<Route>], known: &ConfigDefinitions, r: &
     for definition in &providers.all {
         let Some(plan) = definition.value.as_ref().and_then(|provider| provider.plan.as_ref()) else { continue };
         let has_importance = routes.iter().any(|route| route.importance.plans.contains_key(plan));
-        if !has_importance && !limits().any(|limit| limit.plan.as_ref() == Some(plan)) {
+        let is_plan = |value: &ValueTemplatePart| *value == ValueTemplatePart::Variable(RequestVariable::Plan);
+        let chooses = routes.iter().any(|route| route.choosing_values().any(is_plan));
+        if !has_importance && !chooses && !limits().any(|limit| limit.plan.as_ref() == Some(plan)) {
             let message = format!("no limit of a route is for plan `{plan}`");
             r.problems
                 .warning(codes::NO_EFFECT, definition.at, message)

@@ -9,9 +9,9 @@ use toml::de::DeValue;
 
 /// Keys that fill placeholders and report the others themselves, or in which braces mean something else.
 #[rustfmt::skip]
-const OWN_SYNTAX: [&str; 20] = [
-    "add", "body", "claims", "expand", "expr", "fields", "format", "log_format", "login", "logout_parameters", "match", "path_regex",
-    "purge", "regex", "require", "set", "span_attributes", "tags", "to", "when",
+const OWN_SYNTAX: [&str; 22] = [
+    "add", "any", "body", "claims", "expand", "expr", "fields", "format", "is", "log_format", "login", "logout_parameters", "match",
+    "path_regex", "purge", "regex", "require", "set", "span_attributes", "tags", "to", "when",
 ];
 
 pub(crate) struct SentText<'t> {

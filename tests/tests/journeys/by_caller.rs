@@ -196,3 +196,15 @@ async fn messages_with_one_id_for_the_paths_of_two_tenants_are_both_delivered() 
         site.origin.until("the tenant's message", |request| request.target == format!("/{tenant}")).await;
     }
 }
+
+#[tokio::test]
+async fn what_stands_in_for_a_missing_name_or_plan_chooses_no_path() {
+    for (provider, auth, name) in [
+        ("type = 'external'\nurl = '$URL/'\ntimeout = '10s'", "'other'", "client"),
+        ("type = 'jwt'\nsecret.file = '$DIR/secret'\nrequire_exp = false\nclient_claim = 'org'", "'other'", "client"),
+        ("type = 'api_key'\nplan = 'gold'", "['other', 'users']", "plan"),
+    ] {
+        let site = Site::with_route(&format!("auth = {auth}\nrequest.path = '/{{{name}}}'\n[auth.other]\n{provider}"), &[]).await;
+        assert_eq!(site.outcome("/", json!({ "sub": "ann" })).await, "E4303", "{provider}");
+    }
+}

@@ -79,10 +79,12 @@ pub(super) fn check_providers(route: &Route, at: Span, r: &mut ConfigReader<'_>)
 /// Warns of a version, an operation or a fallback whose own path lacks the value that keeps the route's callers apart.
 fn warn_of_replaced_path(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
     for inner in [route].into_iter().chain(route.inner_routes().map(|inner| &**inner)) {
-        let Some(value) = route.request.identity_in_path().chain(inner.request.identity_in_path()).next() else { continue };
-        let is_for_one = inner.body_operation().is_some_and(|own| own.by.identity() == Some(value) && &*own.name != OTHER_OPERATIONS);
-        let mut requests = inner.fallbacks().iter().map(|fallback| &fallback.request).chain([&*inner.request]);
-        if !is_for_one && requests.any(|request| request.path.is_some() && request.identity_in_path().next().is_none()) {
+        let is_dropped = |value: &&ValueTemplatePart| {
+            let is_for_one = inner.body_operation().is_some_and(|own| own.by.identity() == Some(*value) && &*own.name != OTHER_OPERATIONS);
+            let mut requests = inner.fallbacks().iter().map(|fallback| &fallback.request).chain([&*inner.request]);
+            !is_for_one && requests.any(|request| request.path.is_some() && request.identity_in_path().all(|own| own != *value))
+        };
+        if let Some(value) = route.request.identity_in_path().chain(inner.request.identity_in_path()).find(is_dropped) {
             let message = format!("`{}` or its fallback replaces the path with one that lacks {value}", inner.id);
             r.problems.warning(codes::NO_EFFECT, at, message).help("write the value into that path too, or give it a route of its own");
             return;
@@ -104,7 +106,7 @@ fn two_sources<'p>(route: &Route, value: &ValueTemplatePart, giving: &[&'p AuthP
     let one = giving.iter().find(|provider| match value {
         _ if route.auth_rule == AuthRule::All => false,
         ValueTemplatePart::Claim(_) => true,
-        ValueTemplatePart::Variable(RequestVariable::Client) => provider.has_outside_names() && provider.clients.is_none(),
+        ValueTemplatePart::Variable(RequestVariable::Client) => (provider.has_outside_names() || matches!(provider.method, AuthMethod::External(_))) && provider.clients.is_none(),
         _ => false,
     })?;
     let has_own_names =

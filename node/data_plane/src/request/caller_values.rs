@@ -1,10 +1,10 @@
 //! Reads the values of the caller's identity for placeholders, and turns them into segments of a path.
 
-use super::rejection::{Rejection, ValueRefusal};
+use actors::credentials::identity::{Identity, UNNAMED_CLIENT};
+use config::{AuthMethod, AuthRule, CertificateField, PathTemplate, PathTemplatePart, RequestVariable, Route, ValueTemplatePart, percent};
 use crate::protocol::request_target::{self, PathReadings};
-use actors::credentials::identity::Identity;
-use config::{PathTemplate, PathTemplatePart, RequestVariable, Route, ValueTemplatePart, percent};
 use std::{borrow::Cow, sync::Arc};
+use super::rejection::{Rejection, ValueRefusal};
 
 /// The longest value that may become a segment, in bytes.
 const SEGMENT_MAX: usize = 1024;
@@ -36,12 +36,31 @@ pub(super) fn text<'i>(value: &ValueTemplatePart, identity: &'i Identity, route:
     }
 }
 
-/// Returns a value that chooses a path or an operation. A list of several chooses none.
+/// Returns a value that chooses a path or an operation.
 pub(super) fn single<'i>(value: &ValueTemplatePart, identity: Option<&'i Identity>, route: &Route) -> Result<Cow<'i, str>, Rejection> {
-    let entries = if let ValueTemplatePart::Claim(name) = value { identity.and_then(|it| it.claims.get(name)?.as_array()) } else { None };
-    let found = identity.and_then(|identity| text(value, identity, route));
-    let is_single = |text: &Cow<'_, str>| !text.is_empty() && entries.is_none_or(|entries| entries.len() == 1);
-    found.filter(is_single).ok_or_else(|| ValueRefusal::Missing(value.clone()).into())
+    let found = identity.and_then(|identity| text(value, identity, route).filter(|text| is_own_and_single(value, text, identity, route)));
+    found.ok_or_else(|| ValueRefusal::Missing(value.clone()).into())
+}
+
+/// Whether a value is neither a list of several, nor what stands in for a missing one.
+fn is_own_and_single(value: &ValueTemplatePart, text: &str, identity: &Identity, route: &Route) -> bool {
+    let mut providers = route.providers.iter();
+    match value {
+        _ if text.is_empty() => false,
+        ValueTemplatePart::Claim(name) => identity.claims.get(name).and_then(|claim| claim.as_array()).is_none_or(|list| list.len() == 1),
+        ValueTemplatePart::Certificate(CertificateField::Subject | CertificateField::Issuer) => true,
+        ValueTemplatePart::Certificate(_) => !text.contains(','),
+        // With `clients = "separate"`, the provider's name comes before it.
+        ValueTemplatePart::Variable(RequestVariable::Client) if text.rsplit([':', '/']).next() == Some(UNNAMED_CLIENT) => false,
+        ValueTemplatePart::Variable(RequestVariable::Client) => {
+            !providers.any(|provider| matches!(provider.method, AuthMethod::External(_)) && provider.name.as_str() == text)
+        }
+        // The default may be that of a provider which has not accepted this caller.
+        ValueTemplatePart::Variable(RequestVariable::Plan) if identity.plan().is_none() && route.auth_rule != AuthRule::All => {
+            providers.all(|provider| provider.plan.as_deref() == Some(text))
+        }
+        _ => true,
+    }
 }
 
 /// Returns the template with the owner's values as literal text. `path` is the caller's, from which captures are filled in later.

@@ -32,6 +32,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 use stream::SimStream;
+pub(crate) use stream::TLS_PORT;
 use tokio::time::sleep;
 use turmoil::net::{TcpListener, TcpStream};
 

@@ -189,7 +189,8 @@ pub(super) fn identity_of(claims: Claims, names: &ClaimNames, known: Option<Arc<
     };
     // Version 1 of Entra ID's tokens has `appid`, version 2 and OpenID Connect have `azp`, and RFC 9068 has `client_id`. Kong identifies a
     // consumer by `iss`.
-    let client = first(&names.client, &["client_id", "azp", "appid", "sub", "iss"]).unwrap_or_else(|| super::identity::UNNAMED_CLIENT.into());
+    let client =
+        first(&names.client, &["client_id", "azp", "appid", "sub", "iss"]).unwrap_or_else(|| super::identity::UNNAMED_CLIENT.into());
     // `sub` differs between applications of Entra ID, `oid` does not.
     let subject = first(&None, &["oid", "sub", "jti"]).unwrap_or_else(|| client.clone());
     let scopes = words(&names.scopes, &["scope", "scp"]);

@@ -1,8 +1,13 @@
 //! Checks the authentication providers of each route, and the scopes, roles and claims that the route requires of callers.
 
-use crate::{AccessRules, AuthMethod, AuthProvider, AuthRule, KeyPart, Limit, LimitMode, RequestVariable, Route, ValueTemplatePart, file::{ConfigReader, RouteTable, auth::AuthChoice}, problem::codes, source_text::Span};
-use std::sync::Arc;
 use super::{ConfigDefinitions, webhook};
+use crate::{
+    AccessRules, AuthMethod, AuthProvider, AuthRule, KeyPart, Limit, LimitMode, RequestVariable, Route, ValueTemplatePart,
+    file::{ConfigReader, RouteTable, auth::AuthChoice},
+    problem::codes,
+    source_text::Span,
+};
+use std::sync::Arc;
 
 /// The value of `auth` for a route without authentication.
 pub(super) const NONE: &str = "none";

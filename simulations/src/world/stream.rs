@@ -13,6 +13,9 @@ use std::{
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::TcpStream;
 
+/// The port for a listener with TLS. Its bytes depend on keys that do not come from the seed, so only their number is traced.
+pub(crate) const TLS_PORT: u16 = 8443;
+
 pub(super) struct SimStream {
     stream: TcpStream,
     number: u64,
@@ -23,6 +26,14 @@ pub(super) struct SimStream {
 impl SimStream {
     pub(super) fn new(stream: TcpStream, number: u64, host_state: Arc<HostState>) -> Self {
         Self { stream, number, pacing: Pacing::default(), host_state }
+    }
+
+    fn trace_bytes(&self, verb: &str, bytes: &[u8]) {
+        if self.stream.local_addr().is_ok_and(|own| own.port() == TLS_PORT) {
+            self.trace(format_args!("{verb} {}", bytes.len()));
+        } else {
+            self.trace(format_args!("{verb} {}", Hashed(bytes)));
+        }
     }
 
     fn trace(&self, event: impl Display) {
@@ -40,7 +51,7 @@ impl AsyncRead for SimStream {
             Ok(()) if buffer.filled().len() == before => self.trace("read the end"),
             Ok(()) => {
                 let bytes = &buffer.filled()[before..];
-                self.trace(format_args!("read {}", Hashed(bytes)));
+                self.trace_bytes("read", bytes);
             }
             Err(error) => self.trace(format_args!("cannot read: {}", error.kind())),
         }
@@ -61,7 +72,7 @@ impl AsyncWrite for SimStream {
             self.pacing.charge(*written, bandwidth, shim::elapsed());
         }
         match &result {
-            Ok(written) => self.trace(format_args!("wrote {}", Hashed(&bytes[..*written]))),
+            Ok(written) => self.trace_bytes("wrote", &bytes[..*written]),
             Err(error) => self.trace(format_args!("cannot write: {}", error.kind())),
         }
         Poll::Ready(result)

@@ -106,7 +106,9 @@ fn two_sources<'p>(route: &Route, value: &ValueTemplatePart, giving: &[&'p AuthP
     let one = giving.iter().find(|provider| match value {
         _ if route.auth_rule == AuthRule::All => false,
         ValueTemplatePart::Claim(_) => true,
-        ValueTemplatePart::Variable(RequestVariable::Client) => (provider.has_outside_names() || matches!(provider.method, AuthMethod::External(_))) && provider.clients.is_none(),
+        ValueTemplatePart::Variable(RequestVariable::Client) => {
+            (provider.has_outside_names() || matches!(provider.method, AuthMethod::External(_))) && provider.clients.is_none()
+        }
         _ => false,
     })?;
     let has_own_names =

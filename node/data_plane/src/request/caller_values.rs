@@ -1,10 +1,10 @@
 //! Reads the values of the caller's identity for placeholders, and turns them into segments of a path.
 
+use super::rejection::{Rejection, ValueRefusal};
+use crate::protocol::request_target::{self, PathReadings};
 use actors::credentials::identity::{Identity, UNNAMED_CLIENT};
 use config::{AuthMethod, AuthRule, CertificateField, PathTemplate, PathTemplatePart, RequestVariable, Route, ValueTemplatePart, percent};
-use crate::protocol::request_target::{self, PathReadings};
 use std::{borrow::Cow, sync::Arc};
-use super::rejection::{Rejection, ValueRefusal};
 
 /// The longest value that may become a segment, in bytes.
 const SEGMENT_MAX: usize = 1024;

@@ -4,6 +4,7 @@ use super::{
     super::{NODES, issuer::KEY_PREFIX, promises::Promise},
     Operator, PAUSE,
 };
+use crate::world::TLS_PORT;
 use bytes::Bytes;
 use http_body_util::Empty;
 use hyper::{Request, client::conn::http1};
@@ -21,7 +22,6 @@ use tokio_rustls::{
 use turmoil::net::TcpStream;
 
 const NAME: &str = "partners.test";
-const PORT: u16 = 8443;
 const LIST_FILE: &str = "/etc/shoal/ca.crl";
 
 /// The serial numbers of the certificates.
@@ -40,7 +40,7 @@ impl Operator {
             self.machines.write(node, "/etc/shoal/server.pem", &(ca.issue(SERVER)?.pem() + &key(SERVER)?.serialize_pem()));
             self.machines.write(node, "/etc/shoal/ca.pem", &ca.0.pem());
             self.machines.write(node, LIST_FILE, &ca.list(&[])?);
-            self.machines.add_to_own_file(node, &format!("\n[listen.partners]\nbind = '0.0.0.0:{PORT}'\ntls = {{ {tls} }}\n"));
+            self.machines.add_to_own_file(node, &format!("\n[listen.partners]\nbind = '0.0.0.0:{TLS_PORT}'\ntls = {{ {tls} }}\n"));
         }
         self.expect_success(Promise::Truth, "a new listener", &self.reload_all().await);
         let mut callers = Vec::new();
@@ -70,7 +70,7 @@ impl Operator {
 }
 
 async fn connect(connector: &TlsConnector, node: usize) -> Option<Connection> {
-    let stream = connector.connect(NAME.try_into().ok()?, TcpStream::connect((NODES[node], PORT)).await.ok()?).await.ok()?;
+    let stream = connector.connect(NAME.try_into().ok()?, TcpStream::connect((NODES[node], TLS_PORT)).await.ok()?).await.ok()?;
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
     tokio::spawn(connection);
     Some(sender)

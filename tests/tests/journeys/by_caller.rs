@@ -118,6 +118,16 @@ async fn neither_a_kept_slash_nor_a_capture_leads_to_another_caller() {
 }
 
 #[tokio::test]
+async fn a_capture_does_not_move_the_callers_value_to_another_segment() {
+    let keys = "path_regex = '^/me/(?<kind>.*)$'\nrequest.path = '/{kind}/{claim.user}'\ntransparent = true";
+    let site = Site::with_route(keys, &[]).await;
+    assert_eq!(site.outcome("/me/orders", json!({ "user": "ann" })).await, "/orders/ann");
+    for target in ["/me/", "/me/orders/bob", "/me/orders%2Fbob"] {
+        assert_eq!(site.outcome(target, json!({ "user": "ann" })).await, "E4001", "{target}");
+    }
+}
+
+#[tokio::test]
 async fn a_claim_does_not_choose_another_operation_of_the_services_document() {
     let read = json!({ "get": { "responses": {} } });
     let document = json!({ "openapi": "3.0.3", "info": {}, "paths": { "/users/{id}": read, "/users/all": read } }).to_string();

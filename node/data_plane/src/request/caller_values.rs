@@ -65,14 +65,19 @@ fn is_own_and_single(value: &ValueTemplatePart, text: &str, identity: &Identity,
 
 /// Returns the template with the owner's values as literal text. `path` is the caller's, from which captures are filled in later.
 pub(super) fn fill(template: &PathTemplate, owner: PathOwner<'_>, route: &Route, path: &str) -> Result<PathTemplate, Rejection> {
-    let filled = template.0.iter().map(|part| match (part, owner) {
+    let last_value = template.0.iter().rposition(|part| matches!(part, PathTemplatePart::Identity(_))).unwrap_or_default();
+    // A capture must neither lead out of the caller's segment, nor move that segment to another place.
+    let is_safe = |name: &str, at: usize| {
+        let capture = route.matcher.path.capture(path, name).unwrap_or_default();
+        !may_climb(capture) && (at >= last_value || is_one_segment(capture, route))
+    };
+    let filled = template.0.iter().enumerate().map(|(at, part)| match (part, owner) {
         (PathTemplatePart::Identity(_), PathOwner::Anyone) => Ok(PathTemplatePart::Literal("0".into())),
         (PathTemplatePart::Identity(value), PathOwner::Caller(identity)) => match segment(&single(value, identity, route)?, route) {
             Some(segment) => Ok(PathTemplatePart::Literal(segment.into())),
             None => Err(ValueRefusal::NoSegment(value.clone()).into()),
         },
-        // A capture must not lead from the caller's segment into that of another.
-        (PathTemplatePart::Capture(name), _) if route.matcher.path.capture(path, name).is_some_and(may_climb) => {
+        (PathTemplatePart::Capture(name), _) if !is_safe(name, at) => {
             Err(Rejection::BadTarget("the path cannot be written into the route's template"))
         }
         _ => Ok(part.clone()),
@@ -98,6 +103,10 @@ fn segment(value: &str, route: &Route) -> Option<String> {
         && is_allowed(value.contains(';'), route.semicolon)
         && is_allowed(spelling.double_escape, route.double_escape);
     (is_plain && !may_climb(&encoded)).then_some(encoded)
+}
+
+fn is_one_segment(capture: &str, route: &Route) -> bool {
+    !capture.contains('/') && segment(&String::from_utf8_lossy(&percent::decode(capture.as_bytes())), route).is_some()
 }
 
 fn may_climb(segments: &str) -> bool {

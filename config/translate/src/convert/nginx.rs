@@ -86,9 +86,8 @@ pub fn convert_nginx(path: &Path, text: &str, source: &dyn ConfigSource, ignore:
     let main = Scope::new(Block::read(&main, 'm', &mut ledger));
     let http = main.enter(Block::read(main.one("http").map_or(&[], |http| &http.block), 'h', &mut ledger));
     let is_empty = http.own().all("server").is_empty();
-    if let (true, Some(missing)) = (is_empty, http.blocks().flat_map(|block| &block.closed).find(|it| it.starts_with("closed: `include`")))
-    {
-        let message = format!("it has no `server` for HTTP{}", missing.replacen("closed:", ";", 1));
+    if is_empty && let Some(missing) = http.blocks().find_map(|block| block.missing_include.as_ref()) {
+        let message = format!("it has no `server` for HTTP; {missing}");
         return Err(ConvertError { code: codes::EMPTY, message, help: "convert the output of `nginx -T`, which has all included files" });
     }
 

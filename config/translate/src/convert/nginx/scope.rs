@@ -15,6 +15,8 @@ pub(super) struct Block<'a> {
     by_name: BTreeMap<&'a str, Vec<&'a Directive>>,
     /// The reasons why every route converted from this nginx block is closed, and so answers 503.
     pub(super) closed: Vec<String>,
+    /// The first `include` whose file cannot be read, with its place.
+    pub(super) missing_include: Option<String>,
 }
 
 impl<'a> Block<'a> {
@@ -30,7 +32,13 @@ impl<'a> Block<'a> {
                 // Modules are loaded there, and their directives are not known.
                 _ if directive.name() == "include" && kind == 'm' && directive.arg(0).contains("modules") => {}
                 _ if directive.name() == "include" => {
-                    ledger.close(origin, &format!("`{}` is missing, or cannot be read", directive.arg(0)))
+                    let why = format!("`{}` is missing, or cannot be read", directive.arg(0));
+                    let reasons = ledger.reasons.len();
+                    ledger.close(origin, &why);
+                    // `--ignore` may have accepted it.
+                    if ledger.reasons.len() > reasons {
+                        block.missing_include.get_or_insert(format!("{origin}: {why}"));
+                    }
                 }
                 Treatment::Converted => {
                     block.in_order.push(directive);

@@ -115,3 +115,32 @@ fn parts(gateway: &GatewayConfig) -> impl Iterator<Item = (ConnectingPart, Optio
     let queues = gateway.queues.iter().map(|it| (ConnectingPart::Queue(it.config.name.clone()), it.config.place.document()));
     providers.chain(queues).chain(services)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::world::RealWorld;
+    use cluster::World;
+    use config::{Assembler, Document, DocumentContent, OsSource};
+
+    #[test]
+    fn a_removed_service_keeps_what_its_own_document_is_allowed() {
+        let (directory, disk) = (tempfile::tempdir().expect("a directory"), RealWorld::new().disk());
+        let [file, socket] = ["shoal.toml", "a.sock"].map(|name| directory.path().join(name));
+        let own = "[node]\nstate_dir = 'state'\n[config]\nsource = 'cluster'\n[[config.allow]]\ndocuments = ['a']\nfiles = 'a.sock'";
+        disk.replace(&file, own.as_bytes()).expect("a file");
+        disk.replace(&socket, b"").expect("a file");
+        let documents = ["a", "b"].map(|name| {
+            let files = [("a.toml".into(), format!("[service.{name}]\nendpoints = ['http://a']").into_bytes().into())].into();
+            Document { name: name.into(), content: Arc::new(DocumentContent { main: "a.toml".into(), files }) }
+        });
+        let [before, after]: [Arc<GatewayConfig>; 2] = [&documents[..], &[]]
+            .map(|documents| Assembler::default().assemble(&file, &OsSource::default(), documents).gateway.expect("no error").into());
+        let guard = AddressGuard::default();
+        for gateway in [&before, &after] {
+            guard.follow(gateway);
+            let allowed = parts(&before).filter(|(part, _)| guard.for_part(Some(part.clone())).check_socket(&socket, &*disk).is_ok());
+            assert_eq!(allowed.map(|(_, document)| document).collect::<Vec<_>>(), [Some("a")]);
+        }
+    }
+}

@@ -45,7 +45,8 @@ pub(super) const CALL_PAGE: &str = "call";
 /// The lease of the canary trial of a configuration change: the trial ends by itself if the node that runs it is silent for this long.
 pub(super) const LEASE: Duration = Duration::from_secs(5);
 
-/// The reason that a member gives for not serving a configuration change that has lost a conflict with another one.
+/// The reason that a member gives for not serving a configuration change that has lost a conflict with another one. Members of
+/// earlier releases send and compare this text, so it cannot change.
 pub(super) const OVERTAKEN: &str = "another change has replaced it";
 
 /// The most configuration documents in canary trials that a member names in its status.

@@ -66,7 +66,8 @@ pub enum MemberApiReply {
     },
 }
 
-/// The error message for a cluster member whose earlier release lacks the requested API path.
+/// The error message for a cluster member whose earlier release lacks the requested API path. Commands look for it in the JSON
+/// of earlier releases, so it cannot change.
 pub const NO_SUCH_PATH: &str = "its release does not have this API path";
 
 /// One member's JSON response to a request for an API path, or why there is none.

@@ -122,6 +122,7 @@ pub(super) fn late_routes() -> String {
     let issuer = issuer::address();
     format!(
         "\n[[route]]\nmatch = '/partner/open'\nauth = 'none'\nrespond.body = 'yours'\n\
+         [[route]]\nmatch = '/partner/name'\nauth = 'partners'\nrespond.template = 'name.j2'\n\
          [service.users]\nendpoints = ['{issuer}']\n[service.tenant]\nendpoints = ['{issuer}']\nbase_path = '/tenant'\n\
          [[route]]\nmatch = '/partner/me'\nauth = 'partners'\nservice = 'users'\nrequest.path = '/users/{{claim.sub}}'\n\
          cache = {{ ttl = '1h', per = 'all' }}\noperations_by = 'claim:sub'\noperations = {{ ida.service = 'tenant', '*' = {{}} }}\n"

@@ -1,7 +1,12 @@
 //! Callers with opaque tokens, on the cluster as all other steps have left it: exchanges, their own keys, and the ways to shut them out.
 
 use super::{
-    super::{issuer::opaque_token, ledger::NEVER, promises::Promise, texts::late_routes},
+    super::{
+        issuer::opaque_token,
+        ledger::NEVER,
+        promises::Promise,
+        texts::{FOLDER, late_routes},
+    },
     Operator, PAUSE,
     logins::send,
 };
@@ -12,14 +17,16 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 impl Operator {
-    /// Each caller asks every node for a cached `/me`, which the callers before it have filled.
+    /// Each caller asks every node for a cached `/me`, which the callers before it have filled, and for a template with its name.
     pub(super) async fn serve_own_paths(&self) {
         let node = *self.machines.running.first().expect("a node runs");
+        let template = r#"{"user": {{ claim.sub }}}"#;
         let reply = if self.machines.plan.has_documents {
-            let document = json!({ "main": "a.toml", "files": { "a.toml": late_routes() } });
+            let document = json!({ "main": "a.toml", "files": { "a.toml": late_routes(), "name.j2": template } });
             self.machines.ask(node, "admin", Method::PUT, "/v1/documents/late?now", document).await
         } else {
             for node in &self.machines.running {
+                self.machines.write(*node, &format!("{FOLDER}/name.j2"), template);
                 self.machines.add_to_own_file(*node, &late_routes());
             }
             self.reload_all().await
@@ -33,7 +40,9 @@ impl Operator {
             ("..", (403, "E4303")),
             ("ann", (200, "\"/users/ann\"")),
         ] {
-            self.expect_everywhere("me", ("authorization", &format!("Bearer {}", opaque_token(user, NEVER))), expected).await;
+            let token = format!("Bearer {}", opaque_token(user, NEVER));
+            self.expect_everywhere("me", ("authorization", &token), expected).await;
+            self.expect_everywhere("name", ("authorization", &token), (200, &format!(r#""user": "{user}""#))).await;
         }
         let again = Request::get("/partner/me").header("authorization", format!("Bearer {}", opaque_token("bob", NEVER)));
         let status = send(node, again).await.and_then(|response| response.headers().get("cache-status").cloned());

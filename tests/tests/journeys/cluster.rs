@@ -32,6 +32,10 @@ async fn nodes_of_two_regions_see_each_other_and_say_so() {
         assert_eq!(node.metric("shoal_cluster_members{seen=\"alive\"}").await, 3.0);
         assert_eq!(node.metric("shoal_cluster_regions{reachable=\"yes\"}").await, 2.0);
         assert_eq!(node.metric("shoal_cluster_configurations").await, 1.0);
+        let metrics = node.get("/metrics").await.text();
+        for kind in "hello refusal gossip beat leave limits records load places purges bans ask unknown".split(' ') {
+            assert!(metrics.contains(&format!("shoal_cluster_frames_total{{kind=\"{kind}\"")), "the released label {kind} is missing");
+        }
     }
 }
 

@@ -64,7 +64,7 @@ impl ClusterNode {
 
         let counts = self.peers.counts();
         for kind in FrameKind::ALL {
-            let name = format!("{kind:?}").to_lowercase();
+            let name = kind.to_string();
             for (direction, traffic) in [("in", &counts.received), ("out", &counts.sent)] {
                 metrics.counter(&CLUSTER_FRAMES, &[&name, direction]).raise_to(traffic.frames(kind));
                 metrics.counter(&CLUSTER_FRAME_BYTES, &[&name, direction]).raise_to(traffic.bytes(kind));

@@ -77,6 +77,17 @@ impl Operator {
         served
     }
 
+    async fn call_each_route(&self) {
+        for (team, slot) in (0..TEAMS.len()).flat_map(|team| (0..SLOTS.len()).map(move |slot| (team, slot))) {
+            for node in &self.machines.running {
+                // Each method may be an operation of its own, and some routes take only writes.
+                for method in [Method::GET, Method::PUT, Method::POST] {
+                    is_served(Call { method, ..Call::aimed(*node, team, slot) }).await;
+                }
+            }
+        }
+    }
+
     /// Expects the cluster to list no problems, except for queued messages that were lost or left behind under a queue's old name.
     pub(super) async fn expect_no_problem(&mut self) {
         let actions = self.ledger.lock().actions(Duration::ZERO, NEVER);
@@ -87,14 +98,7 @@ impl Operator {
         let node = self.some_node();
         // Only a success ends a problem of requests.
         self.ledger.lock().fixed_status = Some(200);
-        for (team, slot) in (0..TEAMS.len()).flat_map(|team| (0..SLOTS.len()).map(move |slot| (team, slot))) {
-            for node in &self.machines.running {
-                // Each method may be an operation of its own, and some routes take only writes.
-                for method in [Method::GET, Method::PUT, Method::POST] {
-                    is_served(Call { method, ..Call::aimed(*node, team, slot) }).await;
-                }
-            }
-        }
+        self.call_each_route().await;
         let mut left = Vec::new();
         for _ in 0..ASKS_MAX {
             left = self.problems(node).await;
@@ -102,7 +106,12 @@ impl Operator {
             if left.is_empty() {
                 return;
             }
-            sleep(PAUSE).await;
+            let pause = sleep(PAUSE);
+            // A split may have sent all those calls to its other service.
+            if left.iter().any(|problem| problem["kind"] == "credentials_refused") {
+                self.call_each_route().await;
+            }
+            pause.await;
         }
         self.ledger.lock().note(Promise::Truth, "false alarm", format!("a minute after the last step there is {}", Value::from(left)));
     }

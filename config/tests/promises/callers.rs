@@ -32,6 +32,7 @@ fn a_value_that_cannot_safely_choose_is_reported() {
         ("['one', 'two']", "service = 's'\nrequest.path = '/{claim.sub}'", Some("passes for one of `two`")),
         ("['one', 'two']", "service = 's'\nlimit = ['1/s per client']", Some("with the same name share limit")),
         ("'one'", "service = 's'\noperations_by = 'plan'\noperations.a.auth = 'two'", Some("is needed before the credential")),
+        ("{ optional = ['one'] }", "service = 's'\nrequest.path = '/{claim.sub}'", Some("although `auth` is optional")),
         ("'one'", "respond.template = 'me.j2'", None),
         ("'one'", "respond.template = 'body.j2'", Some("has no `body`")),
         ("'one'", "respond = { template = 'me.j2', body = 'a' }", Some("one of `body`")),

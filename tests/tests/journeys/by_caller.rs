@@ -128,6 +128,20 @@ async fn a_capture_does_not_move_the_callers_value_to_another_segment() {
 }
 
 #[tokio::test]
+async fn a_claim_does_not_choose_another_grpc_method() {
+    let proto = r#"syntax = "proto3"; import "google/api/annotations.proto"; message User { string id = 1; }
+        service Users {
+            rpc Get(User) returns (User) { option (google.api.http) = { get: "/users/{id}" }; }
+            rpc List(User) returns (User) { option (google.api.http) = { get: "/users/all" }; }
+        }"#;
+    let text = "[service.s]\nendpoints = ['h2c://127.0.0.1:1']\ngrpc.proto = '$DIR/users.proto'\n\
+                [[route]]\nmatch = '/me'\nservice = 's'\nrequest.path = '/users/{claim.user}'";
+    let site = Site::start(|_| text.into(), &[("users.proto", proto)]).await;
+    assert_eq!(site.outcome("/me", json!({ "user": "all" })).await, "E4303");
+    assert!(site.get("/me", json!({ "user": "ann" })).await.status >= 502, "it goes to the service, which is down");
+}
+
+#[tokio::test]
 async fn a_claim_does_not_choose_another_operation_of_the_services_document() {
     let read = json!({ "get": { "responses": {} } });
     let document = json!({ "openapi": "3.0.3", "info": {}, "paths": { "/users/{id}": read, "/users/all": read } }).to_string();

@@ -66,6 +66,12 @@ pub(super) fn check_providers(route: &Route, at: Span, r: &mut ConfigReader<'_>)
                 r.problems.warning(codes::NO_EFFECT, at, message).help("name one in `auth` that has this value and is not in shadow mode");
                 return;
             }
+            if route.auth_rule == AuthRule::Optional {
+                let message =
+                    format!("`{}` needs {value}, so callers without a credential are refused although `auth` is optional", route.id);
+                r.problems.warning(codes::NO_EFFECT, at, message).help("require the credential, so that callers are asked for it");
+                return;
+            }
             if let Some([one, other]) = two_sources(route, value, &giving) {
                 let message = format!("a caller of `{}` with the same {value} passes for one of `{}`", one.name, other.name);
                 let help = "give each provider a route of its own; for {client}, `clients` of a provider says whose names it has";

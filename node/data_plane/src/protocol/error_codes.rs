@@ -285,9 +285,9 @@ pub const REQUEST_ERRORS: &[(&str, &str)] = &[
     ("E4302", "The caller's token names no subject, or an operator has disabled or revoked the client of its account."),
     (
         "E4303",
-        "`request.path` or `operations_by` of the route names a value of the caller that is missing, empty, an object or a list of \
-         several. For a path, it may also be `.` or `..`, be longer than 1,024 bytes, or have a control character, `/`, `\\`, `;` or an \
-         escape. See docs/by-caller.md.",
+        "`request.path` or `operations_by` of the route names a value of the caller that is missing, empty, an object, a list of \
+         several, or unfit for a path. It is unfit if it is `.` or `..`, is longer than 1,024 bytes, has a control character, `/`, `\\`, \
+         `;` or an escape, or leads to another operation or gRPC method. See docs/by-caller.md.",
     ),
     ("E4304", "The route's `operations` list neither the caller's claim, client or plan nor `\"*\"`. Letter case counts."),
     (

@@ -140,6 +140,7 @@ pub(in crate::request) fn forward_target<'a>(
     let mut path = transform::upstream_path(&template, uri)?;
     if live.is_personal {
         check_operation(route, checked, &path, parts)?;
+        check_grpc_method(route, to, checked, &path, parts)?;
     }
     if service.methods.is_some()
         && route.request.has_query_edits()
@@ -169,6 +170,30 @@ fn check_operation(route: &Route, checked: &CheckedRequest<'_>, path: &PathAndQu
     let (Some(document), Some(value)) = (document, route.request.identity_in_path().next()) else { return Ok(()) };
     let find = |path: &str| document.used.document.find(route.request.method_for(&parts.method), document.below_base(path)?).ok();
     if document.is_of_service && find(path.path()) != find(&transform::rewritten_path(route, &checked.path, PathOwner::Anyone)?) {
+        return Err(ValueRefusal::NoSegment(value.clone()).into());
+    }
+    Ok(())
+}
+
+/// Refuses a caller whose value makes the path that of another gRPC method.
+#[cold]
+fn check_grpc_method(
+    route: &Route,
+    to: &LiveDestination,
+    checked: &CheckedRequest<'_>,
+    path: &PathAndQuery,
+    parts: &Parts,
+) -> Result<(), Rejection> {
+    let (Some(methods), Some(value)) = (&to.service.methods, route.request.identity_in_path().next()) else { return Ok(()) };
+    let Some(transcoder) = methods.transcoder() else {
+        // Reflected methods may arrive before the request is translated.
+        return if methods.reflected().is_some() { Err(Rejection::NoMethods) } else { Ok(()) };
+    };
+    let find = |path: &str| {
+        let call = transcoder.find(route.request.method_for(&parts.method), &PathAndQuery::try_from(path).ok()?).ok()?;
+        Some(call.name().to_string())
+    };
+    if find(path.path()) != find(&transform::rewritten_path(route, &checked.path, PathOwner::Anyone)?) {
         return Err(ValueRefusal::NoSegment(value.clone()).into());
     }
     Ok(())

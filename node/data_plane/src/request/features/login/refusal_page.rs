@@ -49,7 +49,8 @@ impl RefusalPage {
         let (provider, case) = match (rejection.ended_session(), rejection) {
             (Some((index, _)), _) => (logins.find(|provider| provider.index == index)?, Case::NoSession),
             (None, Rejection::Forbidden(AccessDenial::Network | AccessDenial::Method)) => return None,
-            (None, Rejection::Forbidden(_) | Rejection::TokenForbidden(..) | Rejection::Condition) => {
+            (None, Rejection::Value(_)) if rejection.status() != http::StatusCode::FORBIDDEN => return None,
+            (None, Rejection::Forbidden(_) | Rejection::TokenForbidden(..) | Rejection::Condition | Rejection::Value(_)) => {
                 let session = context.report.identity.as_ref()?.session.as_ref()?;
                 (logins.find(|live| *live.provider.name.as_str() == *session.provider)?, Case::NoAccess)
             }

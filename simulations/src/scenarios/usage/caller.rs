@@ -17,7 +17,8 @@ use tokio::time::{sleep, timeout};
 pub(super) const ROUTES: [(&str, u64, &str); 3] = [
     ("items", 1, "respond = { body = \"hello\" }\nlimit = \"plan\""),
     ("search", 3, "respond = { body = \"found\" }\nlimit = \"3/s burst 6 per client\""),
-    ("broken", 1, r#"respond = { status = 500, body = "sorry" }"#),
+    // A fixed response is no error, whatever its status.
+    ("broken", 1, "service = \"down\""),
 ];
 
 const PATIENCE: Duration = Duration::from_secs(1);

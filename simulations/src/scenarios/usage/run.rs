@@ -11,7 +11,7 @@ use crate::{
     rng::SeededRng,
     scenarios::{
         cluster::{
-            ClusterSetup, NODE_PORT, SETTLED_WITHIN, SimCluster, new_simulation, node_sections,
+            ClusterSetup, NODE_PORT, SETTLED_WITHIN, SimCluster, loopback, new_simulation, node_sections,
             plan::{ClusterPlan, Latencies, NodePlace},
         },
         drain_node::DrainOptions,
@@ -26,7 +26,7 @@ use turmoil::Sim;
 pub(super) const NODES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 const REGIONS: [usize; NODES.len()] = [0, 0, 0, 1, 1, 1];
 
-/// A plan has a host for the endpoints of each region. They stay idle, because the routes answer by themselves.
+/// A plan has a host for the endpoints of each region. They stay idle, because no route needs an endpoint that answers.
 const ENDPOINTS: [&str; 2] = ["shop-1", "shop-2"];
 
 const FILE: &str = "/etc/shoal.toml";
@@ -182,11 +182,17 @@ fn file(plan: &ClusterPlan, node: usize) -> String {
         quota = "1000000/week"
         key = "client"
 
+        [service.down]
+        endpoints = ["http://{address}:1"]
+        deadlines.connect = "100ms"
+        retry.max = 0
+
         {routes}
         [telemetry]
         access_log = {{ to = "off" }}
         "#,
         node_sections = node_sections(plan, node),
+        address = loopback(node),
         routes = ROUTES.map(route).concat(),
     )
 }

@@ -78,7 +78,10 @@ def a_second_node_joins(first, second, key):
     commands = manual("installing.md", "Add a second machine")
     token = first.run(re.sub("(?m)^(?=.)", "sudo ", commands)).split()[-1]
     second.run(manual("installing.md", "Add a second machine", 1), TOKEN=token)
-    works(key, first.in_network, 8082)
+    # As a load balancer does. Until it is ready the node answers keys with 503, and five such responses are a problem in `shoal status`.
+    until("a node that is ready", lambda: second.attempt("shoal health").returncode == 0, 20)
+    assert status_of(key, first.in_network, 8082) == 200
+    assert status_of("wrong", first.in_network, 8082) == 401
     until("two members", lambda: "2 nodes" in second.attempt("shoal status").stdout)
 
 

@@ -9,7 +9,6 @@ use crate::{
     member::{ClusterView, Member, MemberLiveness, MemberSource, MemberState},
     stable_hash::stable_hash,
 };
-use config::ColdSort as _;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
 mod next_hops;
@@ -51,9 +50,9 @@ pub fn link_targets(view: &ClusterView) -> Vec<LinkTarget> {
 
 /// Selects up to `GONE_DIALED` of the most recently lost members for the node `me` to dial. The selection differs between nodes.
 fn recently_lost<'a>(me: &str, mut gone: Vec<&'a Member>) -> impl Iterator<Item = &'a Member> {
-    gone.cold_sort_by_key(|member| std::cmp::Reverse(member.gone_since()));
+    gone.sort_by_key(|member| std::cmp::Reverse(member.gone_since()));
     gone.truncate(4 * GONE_DIALED);
-    gone.cold_sort_by_key(|member| score(me, &member.name));
+    gone.sort_by_key(|member| score(me, &member.name));
     gone.into_iter().take(GONE_DIALED)
 }
 
@@ -84,7 +83,7 @@ pub fn choose_representatives<'a>(region: &str, members: impl Iterator<Item = &'
         .map(|member| (readiness(member), u64::MAX - score(region, &member.name), member))
         .filter(|(readiness, ..)| *readiness < 3)
         .collect();
-    ranked.cold_sort_by_key(|(readiness, score, member)| (*readiness, *score, &member.name));
+    ranked.sort_by_key(|(readiness, score, member)| (*readiness, *score, &member.name));
 
     let mut chosen: Vec<&Member> = Vec::with_capacity(REPRESENTATIVES);
     // Zones are only spread among equally ready members: an additional zone is not worth a representative that is about

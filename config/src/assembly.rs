@@ -11,8 +11,7 @@ pub use held::Fallbacks;
 pub use newer_protection::NewerProtection;
 
 use crate::{
-    ColdCollect as _, ColdSort as _, ConfigProblem, ConfigSource, Document, DocumentInputs, GatewayConfig, HeldDocuments, HeldState,
-    MAIN_DOCUMENT, Revision, catch_panic,
+    ConfigProblem, ConfigSource, Document, DocumentInputs, GatewayConfig, HeldDocuments, HeldState, MAIN_DOCUMENT, Revision, catch_panic,
     check::{self, NodeSections, Part, SharedTables},
     check_document_name,
     documents::{CarriedFiles, document_path},
@@ -85,7 +84,7 @@ impl Assembler {
             if let Some(gateway) = &mut loaded.gateway {
                 // The files that the current versions name are watched, and kept from callers.
                 gateway.files.extend(failed.into_iter().flat_map(|earlier| earlier.files));
-                gateway.files.cold_sort();
+                gateway.files.sort();
                 gateway.files.dedup();
                 return loaded;
             }
@@ -181,7 +180,7 @@ impl<'s> DocumentSources<'s> {
         let earlier = |name: &str| sources.held.and_then(|(_, served)| served.inputs.0.get(name).cloned()).unwrap_or_default();
         let kept =
             sources.named(HeldState::Kept).into_iter().map(|name| (Arc::clone(&name), RecordingSource::repeating(earlier(&name), source)));
-        Self { live: RecordingSource::new(source), kept: kept.cold_collect() }
+        Self { live: RecordingSource::new(source), kept: kept.collect() }
     }
 
     fn of(&self, document: &str) -> &RecordingSource<'s> {
@@ -244,7 +243,7 @@ fn assemble(sources: Sources<'_>, source: &dyn ConfigSource, cache: &mut Documen
 fn read_and_check(sources: Sources<'_>, source: &dyn ConfigSource, cache: &mut DocumentCache) -> Outcome {
     let source = DocumentSources::new(sources, source);
     let mut r = ConfigReader::new(&source.live);
-    r.kept = source.kept.iter().map(|(name, source)| (Arc::clone(name), source as &dyn ConfigSource)).cold_collect();
+    r.kept = source.kept.iter().map(|(name, source)| (Arc::clone(name), source as &dyn ConfigSource)).collect();
     r.closing.documents = sources.named(HeldState::Closed);
     r.has_only_some = sources.are_only_some;
     let mut has_moved_problems = false;
@@ -262,7 +261,7 @@ fn read_and_check(sources: Sources<'_>, source: &dyn ConfigSource, cache: &mut D
         (None, vec![ConfigProblem::reading_failed(sources.own.path(), &why)])
     });
     let mut files = r.referenced_files;
-    files.cold_sort();
+    files.sort();
     files.dedup();
     let gateway = gateway.map(|gateway| GatewayConfig { files: files.clone(), ..gateway });
     let loaded = LoadResult { gateway, problems, files, directories: r.searched_directories.into_iter().collect() };

@@ -12,7 +12,6 @@ pub mod allowances;
 mod assembly;
 pub mod bodies;
 pub mod check;
-mod cold;
 pub mod descriptor_table;
 mod diff;
 pub mod documents;
@@ -58,7 +57,6 @@ pub use bodies::{
     TemplateRole, ValueShape, yaml_options,
 };
 pub use check::{NodeIdentity, OwnCluster, key_vault_access, node_identity};
-pub use cold::{ColdCollect, ColdSort};
 pub use descriptor_table::DescriptorTable;
 pub use diff::{
     ConfigDiff, ResourceChanges, StartupSettings, asks_about_values, diff, diff_of_change, opened_by_change, opened_routes, taken_ids,

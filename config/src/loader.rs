@@ -1,7 +1,6 @@
 //! Reads a configuration file and its includes into tables.
 
 use crate::{
-    ColdSort as _,
     file::{ConfigReader, Root},
     names::glob,
     problem::codes,
@@ -112,7 +111,7 @@ impl<'r, 's> FileLoader<'r, 's> {
             }
         };
         found.retain(|path| path.file_name().and_then(|file| file.to_str()).is_some_and(|file| !file.starts_with('.') && glob(name, file)));
-        found.cold_sort();
+        found.sort();
         if found.is_empty() {
             self.reader.problems.warning(codes::EMPTY_INCLUDE, pattern.at, format!("`{}` matches no file", pattern.value));
         }

@@ -1,7 +1,7 @@
 //! Records the files and environment variables that a configuration reads, so that what was built from them can be reused while they stay
 //! the same.
 
-use crate::{ColdSort as _, ConfigSource};
+use crate::ConfigSource;
 use std::{
     cell::RefCell,
     collections::BTreeMap,
@@ -85,7 +85,7 @@ impl<'s> RecordingSource<'s> {
         let ask = || match question {
             Question::Read(path) => self.source.read(path).map_or_else(failed, |content| Answer::Content(content.into())),
             Question::List(directory) => self.source.list(directory).map_or_else(failed, |mut paths| {
-                paths.cold_sort();
+                paths.sort();
                 Answer::Paths(paths)
             }),
             Question::RealPath(path) => self.source.real_path(path).map_or_else(failed, Answer::Path),

@@ -1,6 +1,5 @@
 //! Hashes the content of a configuration.
 
-use crate::ColdSort as _;
 use fnv::FnvHasher;
 use serde::Serialize;
 use std::{hash::Hasher, sync::Arc};
@@ -20,7 +19,7 @@ impl Revision {
     /// Computes a configuration revision from the hashes of its documents. Their source text is hashed, because the configuration built
     /// from it differs between nodes in file paths and the values of environment variables.
     pub(crate) fn from_hashes(mut hashes: Vec<u64>) -> Self {
-        hashes.cold_sort();
+        hashes.sort();
         Self::from_sorted_hashes(&hashes)
     }
 

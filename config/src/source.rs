@@ -2,7 +2,7 @@
 //!
 //! This is the only module of the crate that reads them from the machine. All others read through a [`ConfigSource`].
 
-use crate::{ColdCollect as _, allowances::follow_links};
+use crate::allowances::follow_links;
 use std::{
     collections::BTreeMap,
     io,
@@ -34,7 +34,7 @@ pub struct OsSource {
 
 impl OsSource {
     pub fn new(env: impl IntoIterator<Item = (String, String)>) -> Self {
-        Self { env: env.into_iter().cold_collect() }
+        Self { env: env.into_iter().collect() }
     }
 }
 

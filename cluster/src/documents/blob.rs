@@ -3,7 +3,7 @@
 
 use aws_lc_rs::digest;
 use bytes::Bytes;
-use config::{ColdCollect as _, DocumentContent};
+use config::DocumentContent;
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use std::{collections::BTreeMap, fmt};
@@ -74,7 +74,7 @@ pub fn encode_content(content: &DocumentContent) -> Bytes {
 pub fn decode_content(bytes: &[u8]) -> Option<DocumentContent> {
     let StoredContent { main, files } = StoredContent::decode(bytes).ok()?;
     let content =
-        DocumentContent { main: main.into(), files: files.into_iter().map(|(path, bytes)| (path.into(), bytes.into())).cold_collect() };
+        DocumentContent { main: main.into(), files: files.into_iter().map(|(path, bytes)| (path.into(), bytes.into())).collect() };
     content.validate().is_ok().then_some(content)
 }
 

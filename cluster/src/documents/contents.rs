@@ -5,7 +5,6 @@ use super::{
     BlobId,
     by_document::{PARTS, part_of},
 };
-use config::ColdSort as _;
 use std::{collections::BTreeMap, sync::Arc};
 
 type Bucket = Arc<BTreeMap<Arc<str>, BlobId>>;
@@ -53,7 +52,7 @@ impl Contents {
     /// Returns the names of all documents, sorted.
     pub fn names(&self) -> Vec<&Arc<str>> {
         let mut names: Vec<_> = self.0.iter().flat_map(|part| part.keys()).collect();
-        names.cold_sort();
+        names.sort();
         names
     }
 
@@ -65,7 +64,7 @@ impl Contents {
             changes.extend(now.iter().filter(|(name, id)| before.get(*name) != Some(id)).map(|(name, id)| (name, Some(*id))));
             changes.extend(before.keys().filter(|name| !now.contains_key(*name)).map(|name| (name, None)));
         }
-        changes.cold_sort();
+        changes.sort();
         changes
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     store::{DocumentStore, StoreError},
 };
 use bytes::Bytes;
-use config::{ColdCollect as _, ColdSort as _, DocumentContent};
+use config::DocumentContent;
 use std::{
     collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, VecDeque},
     fmt,
@@ -213,7 +213,7 @@ impl Library {
         let mut state = self.state();
         let whole = revisions.iter().filter(|id| state.missing(**id, false).is_empty());
         let mut whole: Vec<Arc<Head>> = whole.filter_map(|id| state.head(*id)).collect();
-        whole.cold_sort_by(|a, b| a.order().cmp(&b.order()));
+        whole.sort_by(|a, b| a.order().cmp(&b.order()));
         let latest = state.heads.latest().cloned();
         while let Some(last) = whole.last().filter(|last| latest.as_ref().is_none_or(|latest| last.order() > latest.order())) {
             if state.missing(last.id, true).is_empty() {
@@ -275,7 +275,7 @@ impl Library {
             missing.extend(lacking);
             earlier.extend(history);
         }
-        earlier.cold_sort_by(|a, b| b.order().cmp(&a.order()));
+        earlier.sort_by(|a, b| b.order().cmp(&a.order()));
         let mut room = HISTORY_BYTES;
         for id in earlier.iter().flat_map(|head| [head.id].into_iter().chain(head.revision.content).chain(head.revision.set)) {
             match state.blob(id) {
@@ -300,9 +300,9 @@ impl Library {
         // With little room, what is fetched would be forgotten again.
         missing.retain(|id| room >= HISTORY_BYTES / 2 && !state.awaited_sets.contains(id));
         let awaited = std::mem::take(&mut state.awaited_sets);
-        state.awaited_sets = state.heads.iter().filter_map(|head| head.revision.set).filter(|id| awaited.contains(id)).cold_collect();
+        state.awaited_sets = state.heads.iter().filter_map(|head| head.revision.set).filter(|id| awaited.contains(id)).collect();
         missing.extend(&state.awaited_sets);
-        missing.cold_sort();
+        missing.sort();
         missing.dedup();
         missing
     }
@@ -314,8 +314,7 @@ impl Library {
             let mut state = self.state();
             let guard = to_json(&state.guard);
             if guard != state.stored_guard {
-                let lists: BTreeSet<BlobId> =
-                    [state.guard.good, state.guard.last, state.guard.attempt].into_iter().flatten().cold_collect();
+                let lists: BTreeSet<BlobId> = [state.guard.good, state.guard.last, state.guard.attempt].into_iter().flatten().collect();
                 let needed: Vec<BlobId> = lists.into_iter().flat_map(|list| state.needed_by_list(list, None)).collect();
                 state.keep(needed);
                 state.stored_guard = guard.clone();
@@ -467,7 +466,7 @@ impl LibraryState {
     /// Returns a document's recent revisions, latest first, and the ids of those that belong among them but are missing.
     fn history(&self, document: &str) -> (Vec<Arc<Head>>, Vec<BlobId>) {
         let mut next: BinaryHeap<(u64, BlobId)> = self.heads.of(document).map(|head| (head.revision.stamp, head.id)).collect();
-        let mut seen: BTreeSet<BlobId> = next.iter().map(|(_, id)| *id).cold_collect();
+        let mut seen: BTreeSet<BlobId> = next.iter().map(|(_, id)| *id).collect();
         let mut history = Vec::new();
         let mut missing = Vec::new();
         while let Some(head) = next.pop().and_then(|(_, id)| self.head(id)) {

@@ -11,7 +11,6 @@ use super::{
     by_document::{ByDocument, PARTS},
 };
 use crate::{hybrid_clock::Hlc, planted};
-use config::ColdSort as _;
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -209,7 +208,7 @@ impl Merged {
             |head: &Arc<Head>, entry: Option<&ListEntry>| entry.and_then(|it| it.served.as_ref()).is_some_and(|it| it.revision == head.id);
         let others = self.heads.all.beside(&self.list.0).filter(|(_, heads, entry)| !heads.iter().all(|head| is_served(head, *entry)));
         let mut conflicts: Vec<_> = others.flat_map(|(document, ..)| self.conflicts_of(document)).collect();
-        conflicts.cold_sort_by(|a, b| a.change.revision.document.cmp(&b.change.revision.document));
+        conflicts.sort_by(|a, b| a.change.revision.document.cmp(&b.change.revision.document));
         conflicts
     }
 

@@ -3,7 +3,6 @@
 
 use super::{AccountContext, placement, reachable_share};
 use crate::member::{ClusterView, Member, MemberLiveness, MemberState};
-use config::ColdSort as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -190,7 +189,7 @@ impl KeyOwners {
         self.seen = ours().filter(|member| member.is_alive()).count();
         self.known = ours().count();
         self.lost = view.lost_neighbours().collect();
-        self.lost.cold_sort_by_key(|since| std::cmp::Reverse(*since));
+        self.lost.sort_by_key(|since| std::cmp::Reverse(*since));
         self.reported_lost = view.losses.reported;
         if self.known > 1 || self.regions.len() > 1 {
             self.remembered_nodes = None;

@@ -3,7 +3,6 @@
 //! The peers seen last are kept, but not all from one zone: if a zone has more than its share, its oldest peers are
 //! dropped first.
 
-use config::{ColdCollect as _, ColdSort as _};
 use serde::{Deserialize, Serialize};
 use std::{cmp::Reverse, collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -33,20 +32,20 @@ pub fn select_peers(known: Vec<KnownPeer>, now: Vec<KnownPeer>) -> Vec<KnownPeer
     // Times from a clock that was ahead are limited to the current time.
     let latest = now.iter().map(|peer| peer.seen).max().unwrap_or(u64::MAX);
     let known = known.into_iter().map(|peer| KnownPeer { seen: peer.seen.min(latest), ..peer });
-    let by_name: BTreeMap<Arc<str>, KnownPeer> = known.chain(now).map(|peer| (peer.name.clone(), peer)).cold_collect();
+    let by_name: BTreeMap<Arc<str>, KnownPeer> = known.chain(now).map(|peer| (peer.name.clone(), peer)).collect();
     let mut zones: BTreeMap<(Arc<str>, Arc<str>), Vec<KnownPeer>> = BTreeMap::new();
     for peer in by_name.into_values() {
         zones.entry((peer.region.clone(), peer.zone.clone())).or_default().push(peer);
     }
     let mut ranked = Vec::new();
     for peers in zones.values_mut() {
-        peers.cold_sort_by_key(|peer| Reverse(peer.seen));
+        peers.sort_by_key(|peer| Reverse(peer.seen));
         ranked.extend(peers.drain(..).enumerate());
     }
     // Takes the first peer of every zone, then the second of every zone, and so on.
-    ranked.cold_sort_by_key(|(rank, peer)| (*rank, Reverse(peer.seen)));
+    ranked.sort_by_key(|(rank, peer)| (*rank, Reverse(peer.seen)));
     ranked.truncate(PEERS_MAX);
     let mut kept: Vec<_> = ranked.into_iter().map(|(_, peer)| peer).collect();
-    kept.cold_sort_by(|a, b| b.seen.cmp(&a.seen).then_with(|| a.name.cmp(&b.name)));
+    kept.sort_by(|a, b| b.seen.cmp(&a.seen).then_with(|| a.name.cmp(&b.name)));
     kept
 }

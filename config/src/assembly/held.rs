@@ -5,10 +5,7 @@
 //! If there is no such version, or it fails too, the document is *closed*: its routes still match their requests and answer 503
 //! (`check/closed.rs`). The node's `live/snapshot/closed_routes.rs` refuses those requests.
 
-use crate::{
-    ColdCollect as _, ConfigProblem, Document, GatewayConfig, HeldDocument, HeldDocuments, HeldState, MAIN_DOCUMENT, SourceLocation,
-    is_among,
-};
+use crate::{ConfigProblem, Document, GatewayConfig, HeldDocument, HeldDocuments, HeldState, MAIN_DOCUMENT, SourceLocation, is_among};
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
@@ -79,6 +76,6 @@ impl HeldDocuments {
     }
 
     pub(super) fn names(&self, state: HeldState) -> BTreeSet<Arc<str>> {
-        self.documents.keys().filter(|name| self.is(name, state)).cloned().cold_collect()
+        self.documents.keys().filter(|name| self.is(name, state)).cloned().collect()
     }
 }

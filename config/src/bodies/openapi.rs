@@ -14,7 +14,7 @@ use super::{
     BodyFormat, BodySchema, FormatRules, Strictness, hash_with,
     json_files::{JsonFiles, Located},
 };
-use crate::{ColdSort as _, names::route_id_from_match};
+use crate::names::route_id_from_match;
 use http::Method;
 use paths::PathTree;
 use schemas::SchemaCompiler;
@@ -270,7 +270,7 @@ impl<'f> WrittenOperation<'f> {
             let content = content.resolved().map_err(|why| unchecked.push(why)).unwrap_or(content);
             bodies.push(ApiBody::compile(BodyFormat::media_type(written), content, schemas, &mut unchecked));
         }
-        bodies.cold_sort_by_key(|body| body.media_type.matches('*').count());
+        bodies.sort_by_key(|body| body.media_type.matches('*').count());
         let mut seen = HashSet::new();
         unchecked.retain(|gap| seen.insert(gap.clone()));
         ApiOperation {

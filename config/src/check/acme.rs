@@ -2,7 +2,7 @@
 
 use super::{Definitions, provider};
 use crate::{
-    AcmeConfig, ColdCollect as _, ExternalAccount, ListenerConfig,
+    AcmeConfig, ExternalAccount, ListenerConfig,
     file::{
         ConfigReader,
         acme::{AcmeTable, ExternalAccountTable},
@@ -53,7 +53,7 @@ pub(super) fn acme(
     let names_of = |listener: &ListenerConfig| listener.tls.iter().flat_map(|tls| tls.acme.clone()).collect::<Vec<_>>();
     let valid = || listeners.all.iter().filter_map(|definition| Some((definition.at, definition.value.as_deref()?)));
     let are_all_valid = valid().count() == listeners.all.len();
-    let names: BTreeSet<Arc<str>> = valid().flat_map(|(_, listener)| names_of(listener)).cold_collect();
+    let names: BTreeSet<Arc<str>> = valid().flat_map(|(_, listener)| names_of(listener)).collect();
     let Some((at, _)) = valid().find(|(_, listener)| !names_of(listener).is_empty()) else {
         let table = table?;
         if are_all_valid {

@@ -2,8 +2,8 @@
 
 use super::{ConfigDefinitions, NodeSections, node, place};
 use crate::{
-    ColdCollect as _, GatewayApiSettings, IngressSettings, ListenerConfig, ListenerName, OBJECT_PREFIX, ObjectSettings, ObjectsConfig,
-    Route, TransparentListener, UnderscoreRule,
+    GatewayApiSettings, IngressSettings, ListenerConfig, ListenerName, OBJECT_PREFIX, ObjectSettings, ObjectsConfig, Route,
+    TransparentListener, UnderscoreRule,
     file::{
         ConfigReader,
         defaults::DefaultsTable,
@@ -136,7 +136,7 @@ fn labels(written: &SpannedList<Arc<str>>, r: &mut ConfigReader<'_>) -> Vec<Arc<
 }
 
 fn texts(written: &SpannedMap<Arc<str>>) -> BTreeMap<Arc<str>, Arc<str>> {
-    written.0.iter().map(|(key, value)| (Arc::clone(key), Arc::clone(value))).cold_collect()
+    written.0.iter().map(|(key, value)| (Arc::clone(key), Arc::clone(value))).collect()
 }
 
 /// Collects the definitions that Kubernetes objects may use, and reports names in the configuration that have the prefix reserved for those

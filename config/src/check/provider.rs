@@ -4,9 +4,9 @@ mod keys;
 
 use super::{auth::NONE, header_edits::editable, login, place, webhook};
 use crate::{
-    AuthMethod, AuthProvider, CertificateNameKind, CertificatePolicy, ClaimNames, ClientNames, ColdCollect as _, DecisionCache,
-    EntraPolicy, ExternalAuthPolicy, ExternalAuthProtocol, IntrospectionPolicy, LOGIN_COOKIE_PREFIX, ProviderName, TokenAlgorithm,
-    TokenIssuer, TokenKeySource, TokenPolicy,
+    AuthMethod, AuthProvider, CertificateNameKind, CertificatePolicy, ClaimNames, ClientNames, DecisionCache, EntraPolicy,
+    ExternalAuthPolicy, ExternalAuthProtocol, IntrospectionPolicy, LOGIN_COOKIE_PREFIX, ProviderName, TokenAlgorithm, TokenIssuer,
+    TokenKeySource, TokenPolicy,
     allowances::NodeIdentity,
     file::{
         ConfigReader,
@@ -335,7 +335,7 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
     let endpoint_headers: Vec<_> =
         table.endpoint_headers.iter().chain(renamed.iter().map(|(name, _)| name)).map(|it| editable(it, r)).collect();
     let renamed_headers = renamed.iter().filter_map(|(name, source)| Some((name.to_ascii_lowercase(), editable(source, r)?.to_string())));
-    let renamed_headers = renamed_headers.cold_collect();
+    let renamed_headers = renamed_headers.collect();
     let written = required(table.url.as_ref(), "url", "the address where the service is asked", table, r)?;
     let protocol = table.protocol.value;
     let is_by_status = matches!(protocol, ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp);

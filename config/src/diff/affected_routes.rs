@@ -1,15 +1,14 @@
 //! Finds the routes whose requests may be handled differently after a configuration change.
 
 use super::ConfigDiff;
-use crate::{ColdCollect as _, GatewayConfig, Route};
+use crate::{GatewayConfig, Route};
 use std::{collections::BTreeSet, sync::Arc};
 
 impl ConfigDiff {
     /// Returns the routes of the new configuration that are added or changed, or that use an added or changed service, limit or processor.
     /// A route may be listed twice.
     pub fn affected_routes<'g>(&self, new: &'g GatewayConfig) -> Vec<&'g Arc<Route>> {
-        let [services, limits] =
-            [&self.services, &self.limits].map(|it| it.changed.iter().map(|name| &**name).cold_collect::<BTreeSet<_>>());
+        let [services, limits] = [&self.services, &self.limits].map(|it| it.changed.iter().map(|name| &**name).collect::<BTreeSet<_>>());
         let has_changed_service = |route: &Route| route.services().iter().any(|service| services.contains(service.name.as_str()));
         let processors =
             new.processors.iter().filter(|it| self.processors.changed.contains(&it.config.name) || has_changed_service(&it.route));

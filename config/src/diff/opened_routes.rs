@@ -7,9 +7,7 @@ mod judge;
 mod moved_operations;
 mod moved_requests;
 
-use crate::{
-    BodyOperations, ColdCollect as _, GatewayConfig, LimitMode, ListenerName, ProcessorWithRoute, Route, RoutingRequest, ValueMatch,
-};
+use crate::{BodyOperations, GatewayConfig, LimitMode, ListenerName, ProcessorWithRoute, Route, RoutingRequest, ValueMatch};
 use http::{HeaderMap, Method};
 use judge::{Judge, Loss};
 use std::{
@@ -70,11 +68,7 @@ fn of_routes(judge: Judge<'_>) -> Vec<Arc<str>> {
 /// route as a whole. If the old route `was` or the new route `is` lacks an operation, that route's general settings stand in for it.
 fn of_operations(judge: Judge<'_>, was: &Route, is: &Route) -> Vec<Arc<str>> {
     fn by_id(route: &Route) -> BTreeMap<&str, &Route> {
-        route
-            .inner_routes()
-            .filter(|inner| inner.id != *inner.id_without_operation())
-            .map(|inner| (inner.id.as_str(), &**inner))
-            .cold_collect()
+        route.inner_routes().filter(|inner| inner.id != *inner.id_without_operation()).map(|inner| (inner.id.as_str(), &**inner)).collect()
     }
     fn for_others(route: &Route) -> Option<&Route> {
         Some(route.operation_routes().get(route.body_operations()?.position(None)?)?)
@@ -92,7 +86,7 @@ fn of_operations(judge: Judge<'_>, was: &Route, is: &Route) -> Vec<Arc<str>> {
     let versions = versions.filter_map(|was| Some((was, is.versions.as_ref()?.routes.iter().find(|is| is.id == was.id)?)));
     let of_versions = versions.filter(|(was, is)| judge.is_loss(was, is)).map(|(was, is)| judge.text(was, is));
     let (was, is) = (for_others(was).unwrap_or(was), for_others(is).unwrap_or(is));
-    let mut ids: BTreeSet<&str> = after.keys().copied().cold_collect();
+    let mut ids: BTreeSet<&str> = after.keys().copied().collect();
     if !refuses_others {
         ids.extend(before.keys().copied());
     }

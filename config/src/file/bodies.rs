@@ -23,9 +23,7 @@ use super::{
     value::{OneOrMany, SpannedList, SpannedMap},
     value_schema::ValueSchema,
 };
-use crate::{
-    BodyValidation, ColdSort as _, JsonPath, JsonStep, json_path::parse_json_path, problem::codes, source_text::Spanned, strip_bom,
-};
+use crate::{BodyValidation, JsonPath, JsonStep, json_path::parse_json_path, problem::codes, source_text::Spanned, strip_bom};
 use ipnet::IpNet;
 use std::{path::PathBuf, sync::Arc};
 use toml::de::{DeTable, DeValue};
@@ -152,7 +150,7 @@ impl<T: ConfigValue> ConfigValue for ByJsonPath<T> {
         let DeValue::Table(table) = node.value else { return r.wrong_type(node, &Self::schema()) };
         let mut entries = Self(Vec::new());
         entries.add(&[], table, r);
-        entries.0.cold_sort_by_key(|(path, _)| path.at);
+        entries.0.sort_by_key(|(path, _)| path.at);
         Some(entries)
     }
 }

@@ -7,7 +7,7 @@ use super::{
     reader::ConfigValue,
     value_schema::{KeySchema, TableSchema, ValueSchema, join_with_or},
 };
-use crate::{ByteSize, ColdSort as _};
+use crate::ByteSize;
 use std::{collections::BTreeMap, fmt::Write};
 
 /// Returns the configuration reference as Markdown, with the type, default and description of every key.
@@ -20,7 +20,7 @@ pub fn manual() -> String {
     page += &markdown_table(&plain);
     // A nested table is listed once, and readers look for it under the route first.
     let mut sections: Vec<_> = keys.iter().enumerate().collect();
-    sections.cold_sort_by_key(|(_, key)| key.name != "route");
+    sections.sort_by_key(|(_, key)| key.name != "route");
     let mut listed = Vec::new();
     let mut texts = BTreeMap::new();
     for (position, key) in sections {

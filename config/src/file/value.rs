@@ -7,8 +7,8 @@ use super::{
     variables,
 };
 use crate::{
-    AddressFamily, AdminRole, BanKeyKind, CertificateNameKind, ClientAuth, ClientNames, ColdSort as _, ConfigOrigin, EndpointProtocol,
-    EntraCloud, ExternalAuthProtocol, FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy,
+    AddressFamily, AdminRole, BanKeyKind, CertificateNameKind, ClientAuth, ClientNames, ConfigOrigin, EndpointProtocol, EntraCloud,
+    ExternalAuthProtocol, FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy,
     ProcessorFailure, ProcessorProtocol, ProxyProtocolVersion, QueryEncoding, QueueKind, RegionTier, RequestDetail, ShownPart, StrictScope,
     Strictness, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
     allowances::NodeIdentity,
@@ -433,7 +433,7 @@ impl<T: ConfigValue> ConfigValue for SpannedMap<T> {
             let value = r.with_key(&name, |r| variables::read::<T>(TomlNode { value: value.get_ref(), at }, r));
             named.extend(value.map(|value| (name, Spanned { value, at })));
         }
-        named.cold_sort_by_key(|(name, _)| name.at);
+        named.sort_by_key(|(name, _)| name.at);
         Some(Self(named))
     }
 }

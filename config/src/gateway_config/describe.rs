@@ -3,7 +3,7 @@
 //! The revision is a hash of the description, so this module and `gateway/describe.rs` decide which settings the revision covers.
 
 use crate::{
-    ColdSort as _, GatewayConfig, Revision, TokensConfig,
+    GatewayConfig, Revision, TokensConfig,
     gateway::{describe_edits, remove_locations},
 };
 use serde_json::{Value, json};
@@ -77,7 +77,7 @@ impl GatewayConfig {
                 part.to_string()
             };
             let mut parts: Vec<String> = parts.map(text).collect();
-            parts.cold_sort();
+            parts.sort();
             parts.into()
         }
         let mut common = json!({

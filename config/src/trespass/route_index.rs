@@ -1,6 +1,6 @@
 //! Finds the routes that overlap with a host and path pattern. The routing table can only look up a single request, not a pattern.
 
-use crate::{ColdCollect as _, HostPattern, PathPattern, Route, lower_case, path_pattern::literal};
+use crate::{HostPattern, PathPattern, Route, lower_case, path_pattern::literal};
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -37,7 +37,7 @@ impl<'a> RouteIndex<'a> {
             if route.matcher.path.catch_all.is_some() { &mut nodes[at].catch_alls } else { &mut nodes[at].ends }.push(route);
         }
         let leading = routes.iter().map(|route| &route.matcher.host).filter(|host| matches!(host, HostPattern::Leading(_)));
-        Self { leading: leading.map(|host| hosts[host]).cold_collect(), hosts, nodes }
+        Self { leading: leading.map(|host| hosts[host]).collect(), hosts, nodes }
     }
 
     /// Returns the routes that match every host of `host` and may match a path of `path`. Adds the work that this took to `steps`.

@@ -15,7 +15,6 @@ use api::{
         EarlierActorState, InspectedActor, ListedActor,
     },
 };
-use config::ColdSort as _;
 use http::StatusCode;
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -104,7 +103,7 @@ impl AdminRequest<'_> {
     fn stopped_ancestor(&self, id: &ActorPath) -> Option<StoppedAncestor> {
         let mut views: Vec<ActorStatus> = self.backend.actors().into_iter().filter(|view| view.id != *id && view.id.covers(id)).collect();
         views.retain(|view| view.state != ActorState::Running);
-        views.cold_sort_by_key(|view| view.id.depth());
+        views.sort_by_key(|view| view.id.depth());
         let ActorStatus { id, state, restarts_at: until, .. } = views.into_iter().next()?;
         Some(StoppedAncestor {
             id: id.to_string(),

@@ -7,7 +7,7 @@ use api::{
     bans::{BanOrder, BanReport, LiftedBans},
 };
 use cluster::bans::{Ban, BanSubject, BanTime, TEXT_MAX, parse_network, subject_text};
-use config::{BAN_DURATION_MAX, ColdCollect as _, OPERATOR_BAN, format_duration, parse_duration};
+use config::{BAN_DURATION_MAX, OPERATOR_BAN, format_duration, parse_duration};
 use data_plane::{
     live::bans::{BanSettings, Bans, FoundBan},
     protocol::field_values::seconds_rounded_up,
@@ -136,7 +136,7 @@ pub(super) fn update_metrics(node: &Node) {
     let bans = &node.requests.bans;
     let metrics = &node.telemetry.metrics;
     let names = snapshot.gateway.bans.iter().map(|rule| &*rule.name);
-    let mut counts: BTreeMap<&str, u32> = names.chain([OPERATOR_BAN]).map(|name| (name, 0)).cold_collect();
+    let mut counts: BTreeMap<&str, u32> = names.chain([OPERATOR_BAN]).map(|name| (name, 0)).collect();
     let table = bans.table();
     for (key, _) in table.current(node.world.now()) {
         if let Some(count) = counts.get_mut(key.rule.as_deref().unwrap_or(OPERATOR_BAN)) {

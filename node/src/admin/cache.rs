@@ -9,7 +9,7 @@ use api::{
     cache::{CacheState, ClusterCacheReport, MemberCacheState, NodeCacheReport, PurgeOrder, PurgeReport, RouteCacheReport},
 };
 use cluster::{member::MemberLiveness, purges::Purge};
-use config::{AdminRole, ColdSort as _, GatewayConfig, ListenerConfig, RegionTier, Route, RoutingRequest};
+use config::{AdminRole, GatewayConfig, ListenerConfig, RegionTier, Route, RoutingRequest};
 use data_plane::{
     cache::{
         outcome::CacheResult,
@@ -163,7 +163,7 @@ impl PendingPurge {
                 }
             }
         }
-        confirmed.cold_sort();
+        confirmed.sort();
         PurgeReport { confirmed, unconfirmed }
     }
 }
@@ -197,7 +197,7 @@ fn node_report(node: &Node) -> NodeCacheReport {
         }
     }
     let mut routes: Vec<RouteCacheReport> = routes.into_values().map(|(_, report)| report).collect();
-    routes.cold_sort_by(|a, b| a.route.cmp(&b.route));
+    routes.sort_by(|a, b| a.route.cmp(&b.route));
 
     let tier = node.cluster_node.as_ref().map_or(RegionTier::None, |_| snapshot.gateway.cache.region);
     let region = match tier {

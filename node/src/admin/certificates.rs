@@ -6,7 +6,6 @@ use api::{
     List,
     certificates::{AcmeOrderReport, CertificateReport},
 };
-use config::ColdCollect as _;
 use data_plane::{live::acme::NameStatus, protocol::tls::ServerTls, records::clients::format_date};
 use http::StatusCode;
 use std::{collections::BTreeMap, time::SystemTime};
@@ -32,7 +31,7 @@ fn certificate_reports(node: &Node) -> Vec<CertificateReport> {
     let wall = node.world.wall_time();
     let (settings, admin) = (node.listeners.settings(), node.listeners.admin_tls.load_full());
     let listeners = settings.iter().filter_map(|it| Some((format!("listen.{}", it.listener.name), it.tls.as_deref()?)));
-    let mut users: BTreeMap<String, &ServerTls> = listeners.cold_collect();
+    let mut users: BTreeMap<String, &ServerTls> = listeners.collect();
     users.extend(admin.as_deref().map(|tls| ("admin".to_string(), tls)));
 
     let mut items = Vec::new();

@@ -28,7 +28,6 @@ use api::{
     },
 };
 use cluster::replica::{Record, RecordId, RecordKind};
-use config::ColdSort as _;
 use data_plane::records::clients;
 use http::StatusCode;
 use serde::{Deserialize as _, Serialize};
@@ -63,7 +62,7 @@ impl AdminRequest<'_> {
         let mut names = records.keys.client_names();
         names.retain(|name| filter.finds(name));
         // A name that was revoked and given again has several records.
-        names.cold_sort();
+        names.sort();
         names.dedup();
         let count = names.len();
         let names = first_by_id(names, |name| name, page.after.as_deref(), page.limit + 1);

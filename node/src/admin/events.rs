@@ -10,7 +10,6 @@ use api::{
     SilentMember,
     events::{ClusterEvent, ClusterEvents, EventClock, EventFacts, NodeEvent, NodeEvents},
 };
-use config::{ColdCollect as _, ColdSort as _};
 use data_plane::{
     membership::member_api::MemberAnswer,
     records::clients::format_date,
@@ -49,13 +48,13 @@ impl EventFilter {
 fn find(events: &EventLog, node: &str, filter: &EventFilter, wall: SystemTime) -> NodeEvents {
     let mut found = events.all();
     found.retain(|(_, event)| filter.matches(event, node, wall));
-    found.cold_sort_by_key(|(id, event)| Reverse((event.at, *id)));
+    found.sort_by_key(|(id, event)| Reverse((event.at, *id)));
     let more = found.len() > filter.limit;
     found.truncate(filter.limit);
 
     let items = found.into_iter().map(|(id, event)| node_event(id, event, node)).collect();
     let forgotten = events.forgotten().into_iter().map(|(kind, until)| (kind.name().to_string(), format_date(until)));
-    NodeEvents { now_ms: unix_millis(wall), items, more, forgotten: forgotten.cold_collect() }
+    NodeEvents { now_ms: unix_millis(wall), items, more, forgotten: forgotten.collect() }
 }
 
 fn node_event(id: u64, event: Event, node: &str) -> NodeEvent {
@@ -93,7 +92,7 @@ impl ClockDifference {
 
 /// Merges the reports of several nodes about the same event. Reports and events are paired with their clock-corrected times.
 fn join_reports(mut reports: Vec<(i64, NodeEvent)>) -> Vec<(i64, ClusterEvent)> {
-    reports.cold_sort_by_key(|(at, _)| *at);
+    reports.sort_by_key(|(at, _)| *at);
     let mut merged = Vec::<(i64, ClusterEvent)>::new();
     let mut latest = HashMap::<[String; 3], usize>::new();
     for (at, NodeEvent { id, node, facts }) in reports {

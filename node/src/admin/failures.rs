@@ -2,7 +2,6 @@
 
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
 use api::traffic::{ClusterFailures, EqualFailures, FailedRequest, RecentFailures};
-use config::ColdSort as _;
 use data_plane::{
     membership::member_api::MemberAnswer,
     telemetry::recent_requests::{RecentRequests, RequestKind},
@@ -43,7 +42,7 @@ fn joined(rows: impl Iterator<Item = EqualFailures>) -> (Vec<EqualFailures>, boo
     }
     let mut rows: Vec<EqualFailures> = by_cause.into_values().collect();
     // The times have the same form, so their order as text is their order in time.
-    rows.cold_sort_by(|a, b| b.newest.ts.cmp(&a.newest.ts));
+    rows.sort_by(|a, b| b.newest.ts.cmp(&a.newest.ts));
     let more = rows.len() > ROWS_MAX;
     rows.truncate(ROWS_MAX);
     (rows, more)

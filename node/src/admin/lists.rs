@@ -11,7 +11,7 @@ use api::{
     Page,
     configuration::{RouteDescription, ServicePlace, ServiceSummary},
 };
-use config::{ColdSort as _, Destination, Route};
+use config::{Destination, Route};
 use http::header;
 use serde::Serialize;
 
@@ -61,7 +61,7 @@ pub(super) fn first_by_id<T>(mut all: Vec<T>, id: impl Fn(&T) -> &str, after: Op
         all.select_nth_unstable_by(count, |a, b| id(a).cmp(id(b)));
         all.truncate(count);
     }
-    all.cold_sort_by(|a, b| id(a).cmp(id(b)));
+    all.sort_by(|a, b| id(a).cmp(id(b)));
     all
 }
 

@@ -6,7 +6,7 @@ use actors::{
     service::{EndpointVerdict, LEVELS_MAX, ServiceCounters},
 };
 use cluster::store::StoreError;
-use config::{ColdCollect as _, Limit, LimitBackend, LimitScope};
+use config::{Limit, LimitBackend, LimitScope};
 use data_plane::{
     live::snapshot::{LiveRoute, LiveService, Snapshot, differing},
     outbound::key_vault::SecretStatus,
@@ -144,7 +144,7 @@ fn update_service_metrics(node: &Node, live: &LiveService, region: &Arc<str>) {
 fn update_actor_metrics(node: &Node) {
     let tree = node.supervision.tree();
     // A class without actors is reported with empty mailboxes.
-    let mut classes: BTreeMap<&'static str, (u64, f64)> = CLASSES.into_iter().map(|class| (class, (0, 0.0))).cold_collect();
+    let mut classes: BTreeMap<&'static str, (u64, f64)> = CLASSES.into_iter().map(|class| (class, (0, 0.0))).collect();
     for ActorStatus { kind, depth, bound, .. } in tree.statuses() {
         let (waiting, fullest) = classes.entry(kind).or_default();
         *waiting += depth;

@@ -15,7 +15,6 @@ use super::{
 use crate::node::Node;
 use api::traffic::{NodeOverview, OverviewLimit, OverviewLimits, OverviewServices, OverviewTraffic, RouteResponses};
 use cluster::lock;
-use config::ColdSort as _;
 use data_plane::{
     live::snapshot::Snapshot,
     telemetry::{histogram::REQUEST_BOUNDS, metrics::RouteTotals},
@@ -68,9 +67,9 @@ impl Overview {
         let totals = counted_routes(node, snapshot).map(|(id, totals)| (id.unwrap_or_default(), numbers(&totals, unserved(id, &totals))));
         let (span, mut rows) = window.advance(totals, now);
         let count = rows.len();
-        rows.cold_sort_by_key(|(_, numbers)| Reverse(numbers[FAILED]));
+        rows.sort_by_key(|(_, numbers)| Reverse(numbers[FAILED]));
         let erring = rows.iter().take(ERRING_MAX).filter(|(_, numbers)| numbers[FAILED] > 0).count();
-        rows[erring..].cold_sort_by_key(|(_, numbers)| Reverse(numbers[..CLASSES].iter().sum::<u64>()));
+        rows[erring..].sort_by_key(|(_, numbers)| Reverse(numbers[..CLASSES].iter().sum::<u64>()));
 
         let items = rows.iter().take(ROWS_MAX).map(|(id, numbers)| RouteResponses {
             route: (!id.is_empty()).then(|| id.to_string()),
@@ -94,7 +93,7 @@ impl Overview {
         let used: HashMap<_, _> = used.into_iter().collect();
         let mut rows: Vec<_> =
             all.iter().map(|live| (used.get(live.limit.name.as_str()).copied().unwrap_or_default(), &live.limit)).collect();
-        rows.cold_sort_by_key(|([granted, refused, shadow_refused], _)| Reverse((*refused, *shadow_refused, *granted)));
+        rows.sort_by_key(|([granted, refused, shadow_refused], _)| Reverse((*refused, *shadow_refused, *granted)));
 
         let items = rows.iter().take(ROWS_MAX).map(|&([granted, refused, shadow_refused], limit)| OverviewLimit {
             name: limit.name.to_string(),

@@ -5,7 +5,7 @@ mod commands;
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
 use crate::node::Node;
 use api::queues::{ClusterQueues, NodeQueues, QueueReport};
-use config::{ColdSort as _, QueueStore};
+use config::QueueStore;
 use data_plane::{
     membership::member_api::MemberAnswer,
     queues::QueueStatus,
@@ -162,6 +162,6 @@ fn merge(answers: Vec<MemberAnswer>) -> ClusterQueues {
     }
 
     items.extend(stranded);
-    items.cold_sort_by(|a, b| (&a.queue, &a.node).cmp(&(&b.queue, &b.node)));
+    items.sort_by(|a, b| (&a.queue, &a.node).cmp(&(&b.queue, &b.node)));
     ClusterQueues { items, silent }
 }

@@ -3,7 +3,6 @@
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
 use crate::admin::request_story;
 use api::requests::{ClusterRequests, FoundRequests, RecentRequest};
-use config::ColdSort as _;
 use data_plane::{
     membership::member_api::MemberAnswer,
     request::Rejection,
@@ -116,7 +115,7 @@ fn find(recent: &RecentRequests, filter: &RequestFilter) -> FoundRequests {
 
 fn newest_first(mut records: Vec<RecentRequest>, limit: usize) -> Vec<RecentRequest> {
     // The times have the same form, so their order as text is their order in time.
-    records.cold_sort_by(|a, b| b.ts.cmp(&a.ts));
+    records.sort_by(|a, b| b.ts.cmp(&a.ts));
     records.truncate(limit);
     records
 }

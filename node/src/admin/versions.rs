@@ -3,7 +3,7 @@
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
 use crate::node::Node;
 use api::usage::{ClusterVersions, VersionCaller, VersionUsage, VersionedApi};
-use config::{ApiConfig, ColdCollect as _, ColdSort as _};
+use config::ApiConfig;
 use data_plane::{
     membership::member_api::MemberAnswer,
     usage::{AskFailure, CallerCalls, time_text},
@@ -63,7 +63,7 @@ async fn cluster_versions(node: &Node) -> ClusterVersions {
 /// Returns the callers of an API version, the most frequent first.
 fn callers(all: &[CallerCalls], api: &str, version: &str) -> Vec<VersionCaller> {
     let mut callers: Vec<_> = all.iter().filter(|calls| calls.api == api && calls.version == version).collect();
-    callers.cold_sort_by_key(|calls| Reverse(calls.calls));
+    callers.sort_by_key(|calls| Reverse(calls.calls));
     let shown = |it: &CallerCalls| VersionCaller {
         caller: it.caller.clone(),
         calls: it.calls,
@@ -114,7 +114,7 @@ fn merge(answers: Vec<MemberAnswer>, without_usage: &[Arc<str>]) -> ClusterVersi
 }
 
 fn add_callers(callers: &mut Vec<VersionCaller>, more: Vec<VersionCaller>) {
-    let positions: BTreeMap<String, usize> = callers.iter().map(|known| known.caller.clone()).zip(0..).cold_collect();
+    let positions: BTreeMap<String, usize> = callers.iter().map(|known| known.caller.clone()).zip(0..).collect();
     for caller in more {
         let Some(same) = positions.get(&caller.caller).map(|at| &mut callers[*at]) else {
             callers.push(caller);
@@ -129,7 +129,7 @@ fn add_callers(callers: &mut Vec<VersionCaller>, more: Vec<VersionCaller>) {
             same.last = caller.last;
         }
     }
-    callers.cold_sort_by_key(|caller| Reverse(caller.calls));
+    callers.sort_by_key(|caller| Reverse(caller.calls));
 }
 
 #[cfg(test)]

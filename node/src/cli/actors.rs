@@ -9,7 +9,6 @@ use super::{
     admin_client::{AdminClient, Received, percent_encoded},
 };
 use api::actors::{ActorHistory, ActorReport, InspectedActor};
-use config::ColdSort as _;
 use std::cmp::Reverse;
 
 /// The most actors in one page of the admin API.
@@ -70,7 +69,7 @@ pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal
             let mut actors: Vec<_> =
                 args.admin.fetch_all::<ActorReport>(&format!("/v1/actors?limit={PAGE}"), context)?.into_items().collect();
             // The sort is stable, so actors that are equally busy stay in the order of the tree.
-            actors.cold_sort_by_key(|actor| Reverse((actor.mailbox.depth, actor.busy.as_ref().map(|busy| busy.for_ms))));
+            actors.sort_by_key(|actor| Reverse((actor.mailbox.depth, actor.busy.as_ref().map(|busy| busy.for_ms))));
             let busiest: Received<Vec<ActorReport>> = actors.into_iter().take(*count).collect();
             args.show(&busiest, terminal, |actors| text::table_text(actors))
         }

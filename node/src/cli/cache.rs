@@ -7,7 +7,6 @@ use super::{
     table::{aligned, escaped, size},
 };
 use api::cache::{ClusterCacheReport, MemberCacheState, PurgeOrder, PurgeReport, RouteCacheReport};
-use config::ColdSort as _;
 use data_plane::cache::outcome::{CacheResult, NotStored};
 use http::Method;
 use std::{cmp::Reverse, fmt::Write as _};
@@ -110,7 +109,7 @@ fn routes_text(routes: &[RouteCacheReport]) -> String {
 fn not_stored_text(routes: &[RouteCacheReport]) -> String {
     let mut reasons: Vec<_> =
         routes.iter().flat_map(|route| route.not_stored.iter().map(|(word, count)| (&route.route, count, word))).collect();
-    reasons.cold_sort_by_key(|(route, count, _)| (*route, Reverse(**count)));
+    reasons.sort_by_key(|(route, count, _)| (*route, Reverse(**count)));
     let mut rows = vec![["route", "not stored", "reason", ""].map(String::from)];
     for (route, count, word) in reasons {
         rows.push([route.clone(), count.to_string(), word.clone(), NotStored::from_word(word).map_or("", NotStored::text).to_string()]);

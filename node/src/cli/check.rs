@@ -6,8 +6,7 @@
 use super::{CliContext, CliError, Exit, OutputFormat, ProblemCounts, Terminal, count};
 use crate::{StartProblem, check_files};
 use ::config::{
-    AuthProvider, ColdCollect as _, ConfigProblem, GatewayConfig, HostPattern, Limit, LimitBackend, LimitMode, LimitScope, Route,
-    format_duration,
+    AuthProvider, ConfigProblem, GatewayConfig, HostPattern, Limit, LimitBackend, LimitMode, LimitScope, Route, format_duration,
 };
 use data_plane::request::admit::limits::key_text::key_part_name;
 use serde_json::{Value, json};
@@ -201,7 +200,7 @@ fn login_addresses(provider: &AuthProvider, gateway: &GatewayConfig) -> BTreeSet
         };
         (provider.name.to_string(), format!("{origin}{}", login.path))
     };
-    gateway.routes_of_provider(provider).map(address).cold_collect()
+    gateway.routes_of_provider(provider).map(address).collect()
 }
 
 /// Every limit once: first the named ones, then those that are defined on a route.

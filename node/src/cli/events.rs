@@ -8,7 +8,6 @@ use super::{
 };
 use crate::admin::request_story::printable;
 use api::events::{ClusterEvent, ClusterEvents};
-use config::ColdSort as _;
 use data_plane::telemetry::events::EventKind;
 use std::{
     collections::{HashSet, VecDeque},
@@ -190,7 +189,7 @@ fn cells(item: &ClusterEvent, members: usize, is_one_day: bool) -> [String; 4] {
     let time = time.get(if is_one_day { 11..23 } else { 0..23 }).unwrap_or(&time).to_string();
 
     let mut nodes: Vec<String> = item.nodes.iter().map(|node| printable(node)).collect();
-    nodes.cold_sort();
+    nodes.sort();
     let nodes = match nodes.len() {
         0..=2 => nodes.join(", "),
         all if all == members => format!("all {all}"),

@@ -24,7 +24,6 @@ use api::{
         keys::{ApiKeyChange, ApiKeyReport, ApiKeyRotation, ApiKeyVerdict, ChangedApiKey, CreatedApiKey, NewApiKey, ShownApiKey},
     },
 };
-use config::{ColdCollect as _, ColdSort as _};
 use http::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -294,7 +293,7 @@ impl ClientProfileArgs {
 
     fn given_attributes(&self) -> Option<BTreeMap<String, Option<String>>> {
         let attributes = self.attributes.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
-        (!self.attributes.is_empty()).then(|| attributes.cold_collect())
+        (!self.attributes.is_empty()).then(|| attributes.collect())
     }
 }
 
@@ -420,7 +419,7 @@ fn id_of(written: &str) -> Result<String, Infallible> {
 pub(super) fn sorted<T, K: Ord>(list: Received<Vec<T>>, key: impl Fn(&T) -> K) -> Received<Vec<T>> {
     let Value::Array(json) = list.json else { unreachable!("only an array is read as a list") };
     let mut items: Vec<(T, Value)> = list.content.into_iter().zip(json).collect();
-    items.cold_sort_by_key(|(item, _)| key(item));
+    items.sort_by_key(|(item, _)| key(item));
     let (content, json) = items.into_iter().unzip();
     Received { content, json: Value::Array(json) }
 }
@@ -456,7 +455,7 @@ fn conflicts(admin: &AdminClient, pages: Vec<List<Value>>) -> Result<Received<Ve
     for item in pages.into_iter().flat_map(|page| page.items) {
         all.push(admin.received(item)?);
     }
-    all.cold_sort_by_key(|conflict| Reverse((conflict.when.clone(), conflict.at.clone(), conflict.about.clone())));
+    all.sort_by_key(|conflict| Reverse((conflict.when.clone(), conflict.at.clone(), conflict.about.clone())));
     all.dedup_by(|one, other| one.json == other.json);
     let (content, json) = all.into_iter().map(|conflict| (conflict.content, conflict.json)).unzip();
     Ok(Received { content, json: Value::Array(json) })

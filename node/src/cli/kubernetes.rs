@@ -21,7 +21,6 @@ use ::{
     config::{Secret, format_duration, is_dns_label},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use config::ColdCollect as _;
 use data_plane::{
     membership::{
         authority::{CertificateSigner, NODE_LIFE, RootAuthority},
@@ -391,7 +390,7 @@ impl SecretStore {
     }
 
     fn object(&self, name: &str, parts: &[(&str, &Secret)]) -> Value {
-        let data: BTreeMap<&str, String> = parts.iter().map(|(key, value)| (*key, BASE64.encode(value.reveal()))).cold_collect();
+        let data: BTreeMap<&str, String> = parts.iter().map(|(key, value)| (*key, BASE64.encode(value.reveal()))).collect();
         json!({
             "apiVersion": "v1",
             "kind": "Secret",

@@ -9,7 +9,6 @@ use super::{
 use crate::admin::request_story::or_dash;
 use api::mirror_report::CopyResult;
 use api::mirrors::{ClusterMirrors, DifferenceReport, MirrorReport};
-use config::ColdSort as _;
 use std::cmp::Reverse;
 
 #[derive(clap::Args, Debug)]
@@ -74,7 +73,7 @@ fn differences_text(mirror: &MirrorReport) -> String {
 fn table(differences: &[&DifferenceReport]) -> String {
     let row = |it: &&DifferenceReport| {
         let mut clients = Vec::from_iter(&it.clients);
-        clients.cold_sort_by_key(|(_, count)| Reverse(**count));
+        clients.sort_by_key(|(_, count)| Reverse(**count));
         let clients: Vec<_> = clients.iter().map(|(name, count)| format!("{name} {count}")).collect();
         let difference = format!("{}{}", it.difference, if it.checked == 0 && !it.is_noise { " (may be noise)" } else { "" });
         let path = if it.path.is_empty() { "(whole answer)" } else { &it.path };

@@ -8,7 +8,6 @@ use super::{
 };
 use crate::{admin::watch::rounded, lifecycle::problem_counts::count};
 use api::queues::{AbsentNode, Books, ChosenMessages, ClusterQueues, MemberQueueResult, MoveTarget, QueueOrderReport, QueueReport};
-use config::ColdCollect as _;
 use serde_json::json;
 use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 
@@ -217,7 +216,7 @@ fn queues_text(reports: &[QueueReport]) -> String {
         rows.extend(nodes.iter().map(row));
         let queue = &nodes[0].queue;
         let has_some = |it: &&QueueReport| it.waiting > Some(0) || it.dead > Some(0);
-        let states: BTreeSet<_> = nodes.iter().filter(has_some).map(|it| &*it.state).cold_collect();
+        let states: BTreeSet<_> = nodes.iter().filter(has_some).map(|it| &*it.state).collect();
         let advice = states.into_iter().filter_map(|state| match state {
             "paused" => Some(format!("{queue} is paused and has messages; `shoal queues resume {queue}` delivers them")),
             "unconfigured" => {

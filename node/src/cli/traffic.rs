@@ -8,7 +8,6 @@ use api::{
     ByMember,
     traffic::{NodeTraffic, RouteResponses},
 };
-use config::{ColdCollect as _, ColdSort as _};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -72,7 +71,7 @@ fn between(before: &ByMember<NodeTraffic>, now: &ByMember<NodeTraffic>) -> (BTre
         let seconds = (page.at_ms - earlier.at_ms) as f64 / 1e3;
         bounds = page.bounds_ms.iter().map(|bound| *bound as f64).collect();
 
-        let earlier: BTreeMap<_, _> = earlier.routes.iter().map(|known| (&known.route, known)).cold_collect();
+        let earlier: BTreeMap<_, _> = earlier.routes.iter().map(|known| (&known.route, known)).collect();
         for route in &page.routes {
             let known = earlier.get(&route.route);
             let responses = growth(&known.map_or([0; 3], |known| outcomes(known)), &outcomes(route));
@@ -133,7 +132,7 @@ fn table(routes: &BTreeMap<String, RouteTraffic>, bounds: &[f64]) -> String {
         return "no requests\n".to_string();
     }
     let mut sorted: Vec<_> = routes.iter().collect();
-    sorted.cold_sort_by(|a, b| b.1.per_second.total_cmp(&a.1.per_second));
+    sorted.sort_by(|a, b| b.1.per_second.total_cmp(&a.1.per_second));
     let quantile = |of: &RouteTraffic, share| match (of.quantile(share, bounds), bounds.last()) {
         (Some(bound), _) => format!("≤ {bound}ms"),
         (None, last) => format!("> {}ms", last.copied().unwrap_or_default()),

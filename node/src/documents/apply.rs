@@ -23,7 +23,6 @@ use cluster::{
     offload_in_order,
     store::StoreError,
 };
-use config::{ColdCollect as _, ColdSort as _};
 use data_plane::{records::RecordWriteError, telemetry::metrics::CONFIG_CHANGES};
 use futures_util::future::join_all;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -204,7 +203,7 @@ impl Documents {
             return Err(ChangeError::Concurrent("the same change was applied first".into()));
         }
         // A route that is new with this change may have lost its provider during the trial.
-        let protected: BTreeSet<&Arc<str>> = draft.change.heads().iter().flat_map(|head| &head.revision.protected).cold_collect();
+        let protected: BTreeSet<&Arc<str>> = draft.change.heads().iter().flat_map(|head| &head.revision.protected).collect();
         let unprotected = tried.change.heads().iter().flat_map(|head| &head.revision.protected).filter(|id| !protected.contains(id));
         let opened: Vec<Arc<str>> = draft.diff.opened.iter().chain(unprotected).cloned().collect();
         if !opened.is_empty() && !request.allow_open {
@@ -319,8 +318,7 @@ impl Documents {
         let mut serving = Vec::new();
         let mut with_files = Vec::new();
         let mut missing = [survey.away, skipped].concat();
-        let empty: BTreeSet<Arc<str>> =
-            survey.present.iter().filter(|it| it.status.serves_nothing).map(|it| it.name.clone()).cold_collect();
+        let empty: BTreeSet<Arc<str>> = survey.present.iter().filter(|it| it.status.serves_nothing).map(|it| it.name.clone()).collect();
         for (name, uptake) in join_all(survey.present.into_iter().map(|member| wait(member.name))).await {
             match uptake {
                 Ok(Uptake::Serves) => serving.push(name),
@@ -334,9 +332,9 @@ impl Documents {
                 Err(error) => missing.push((name, error.sentence())),
             }
         }
-        serving.cold_sort();
-        with_files.cold_sort();
-        missing.cold_sort();
+        serving.sort();
+        with_files.sort();
+        missing.sort();
         report.served_by = Some(serving);
         report.serving_files = Some(with_files);
         report.missing = Some(shown_notes(&missing));

@@ -2,7 +2,7 @@
 
 use super::{ChangeRequest, draft::Draft, reports::draft_problems};
 use api::documents::{ChangeReport, DocumentOutcome};
-use config::{ColdSort as _, ConfigDiff, GatewayConfig, ResourceChanges, SourceLocation};
+use config::{ConfigDiff, GatewayConfig, ResourceChanges, SourceLocation};
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
@@ -60,7 +60,7 @@ impl Draft {
             DocumentOutcome { summary: diff.as_ref().map(ToString::to_string), diff: diff.map(Into::into), ..self.outcome(name, is_stored) }
         };
         let mut all: Vec<_> = request.edits.keys().chain(&request.unchanged).map(with_diff).collect();
-        all.cold_sort_by(|a, b| a.document.cmp(&b.document));
+        all.sort_by(|a, b| a.document.cmp(&b.document));
         all
     }
 

@@ -3,9 +3,7 @@
 
 use super::lock;
 use cluster::documents::{BlobId, Change, Contents, DocumentList, Head, Heads, Library, Merged, ServedVersion};
-use config::{
-    Assembler, ColdCollect as _, ConfigProblem, ConfigSource, Document, Fallbacks, GatewayConfig, LoadResult, NewerProtection, is_among,
-};
+use config::{Assembler, ConfigProblem, ConfigSource, Document, Fallbacks, GatewayConfig, LoadResult, NewerProtection, is_among};
 use data_plane::live::snapshot::Confinements;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -184,7 +182,7 @@ impl Composer {
             }
             Err(unusable) => return Err(unusable.summary()),
         };
-        let consented: BTreeSet<&Arc<str>> = changes.iter().flat_map(|change| &change.revision.opened).cold_collect();
+        let consented: BTreeSet<&Arc<str>> = changes.iter().flat_map(|change| &change.revision.opened).collect();
         let seen_protected = changes.iter().flat_map(|change| &change.revision.protected);
         let now_open = seen_protected.filter(|id| after.routes.get(id).is_some_and(|route| !route.protection().is_protected())).cloned();
         let before = self.check(before, &[]).ok();
@@ -296,7 +294,7 @@ impl Composer {
     pub(super) fn newer_protection(&self, served: &GatewayConfig, current: &Contents, reads_current: bool) -> Option<Arc<NewerProtection>> {
         let content = |name: &str| self.library.content(*current.get(name)?);
         let names = current.names().into_iter().chain(served.carried.documents().iter().map(|document| &document.name)).cloned();
-        let outdated: BTreeSet<Arc<str>> = names.filter(|name| served.carried.content(name) != content(name).as_ref()).cold_collect();
+        let outdated: BTreeSet<Arc<str>> = names.filter(|name| served.carried.content(name) != content(name).as_ref()).collect();
         let (_, source) = (self.own_source)(served)?;
         if outdated.is_empty() || served.routes.is_empty() {
             return None;

@@ -7,7 +7,7 @@ use super::{
     serving::{Hold, Unprepared},
 };
 use cluster::documents::{BlobId, Change, Contents, DocumentList, DocumentRevision, LibraryFull, encode_content};
-use config::{ColdCollect as _, ConfigDiff, ConfigProblem, GatewayConfig, is_among, is_within_confinement};
+use config::{ConfigDiff, ConfigProblem, GatewayConfig, is_among, is_within_confinement};
 use std::{collections::BTreeSet, sync::Arc};
 
 const DOCUMENTS_MAX: usize = 10_000;
@@ -160,7 +160,7 @@ impl Documents {
         let now = self.world.now();
         let wall = self.world.wall_time();
         let list = self.library.add_list(&base.merged.list, now)?;
-        let all_opened: BTreeSet<&str> = opened.iter().map(|id| &**id).cold_collect();
+        let all_opened: BTreeSet<&str> = opened.iter().map(|id| &**id).collect();
         let revision = |name: &Arc<str>| DocumentRevision {
             author: request.author.clone(),
             message: request.message.clone(),

@@ -10,7 +10,6 @@ use cluster::{
     offload_in_order, planted,
     store::StoreError,
 };
-use config::ColdSort as _;
 use serde_json::Value;
 use std::{
     sync::{Arc, Weak},
@@ -69,7 +68,7 @@ impl Documents {
         loop {
             let mut pending = self.pending_changes();
             if !pending.is_empty() {
-                pending.cold_sort_by_key(|change| std::cmp::Reverse(change.stamp));
+                pending.sort_by_key(|change| std::cmp::Reverse(change.stamp));
                 self.fetch_changes(&pending).await;
             }
             let changed = self.node.records.document_changed.notified();

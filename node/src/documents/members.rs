@@ -10,7 +10,6 @@ use api::{
 };
 use bytes::Bytes;
 use cluster::{documents::BlobId, member::MemberLiveness};
-use config::ColdSort as _;
 use data_plane::membership::member_api::DocumentApiError;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
@@ -233,7 +232,7 @@ impl Documents {
                 Err(error) => survey.away.push((name, if is_alive { error.sentence() } else { "it is gone".into() })),
             }
         }
-        survey.present.cold_sort_by_key(|Participant { status, region: its, .. }| {
+        survey.present.sort_by_key(|Participant { status, region: its, .. }| {
             (!status.follows, status.hold.is_some(), !status.is_ready, !status.knows_sets, status.connections == 0, *its != region)
         });
         survey.present.push(Participant { name: self.name.clone(), region, status: self.member_status() });

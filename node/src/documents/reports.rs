@@ -16,7 +16,7 @@ use api::{
     },
 };
 use cluster::documents::{BlobId, Conflict, ConflictReason, Contents, Head};
-use config::{ColdCollect as _, ColdSort as _, ConfigProblem, DocumentContent};
+use config::{ConfigProblem, DocumentContent};
 use data_plane::{
     records::clients::format_date,
     telemetry::metrics::{CONFIG_CONFLICTS, CONFIG_DOCUMENT_HELD, CONFIG_DOCUMENTS, CONFIG_HELD},
@@ -128,7 +128,7 @@ impl Documents {
             }
         }
 
-        let changing: BTreeSet<Arc<str>> = lock(&self.changing).keys().cloned().cold_collect();
+        let changing: BTreeSet<Arc<str>> = lock(&self.changing).keys().cloned().collect();
         let one = |name: &Arc<str>| {
             let summary = self.summary(&current, name)?;
             let conflicts = current.merged.conflicts_of(name).len();
@@ -176,8 +176,7 @@ impl Documents {
         let current = self.current();
         let names = current.merged.heads.documents().filter(|name| document.is_none_or(|document| ***name == *document));
         let key = |head: &Head| format!("{:016x}{}", !head.revision.stamp, head.id.short());
-        let all: BTreeMap<String, Arc<Head>> =
-            names.flat_map(|name| self.library.history(name)).map(|head| (key(&head), head)).cold_collect();
+        let all: BTreeMap<String, Arc<Head>> = names.flat_map(|name| self.library.history(name)).map(|head| (key(&head), head)).collect();
         let one = |(key, head): (String, Arc<Head>)| {
             let conflict = current.merged.conflicts_of(&head.revision.document).into_iter().find(|conflict| conflict.change.id == head.id);
             let is_served = current.merged.list.version(&head.revision.document).is_some_and(|served| served.revision == head.id);
@@ -201,7 +200,7 @@ impl Documents {
             current.merged.conflicts().iter().map(|conflict| conflict_report(conflict, &current)).collect::<Vec<_>>()
         });
         let (items, mut survey) = tokio::join!(conflicts, self.survey());
-        survey.present.cold_sort_by(|a, b| a.name.cmp(&b.name));
+        survey.present.sort_by(|a, b| a.name.cmp(&b.name));
         let members = survey.present.iter().map(member_report).collect();
         ConfigConflicts { items, members, older: survey.older, silent: shown_notes(&survey.away) }
     }
@@ -212,7 +211,7 @@ impl Documents {
         let is_new = |conflict: &Conflict| {
             before.conflicts_of(&conflict.change.revision.document).iter().all(|it| it.change.id != conflict.change.id)
         };
-        let touched: BTreeSet<&Arc<str>> = now.merged.touched_since(before).cold_collect();
+        let touched: BTreeSet<&Arc<str>> = now.merged.touched_since(before).collect();
         for conflict in &touched.into_iter().flat_map(|document| now.merged.conflicts_of(document)).filter(is_new).collect::<Vec<_>>() {
             let why = conflict_report(conflict, now).why;
             self.log("conflict", conflict.change.id.short(), format!("not served: {}; {why}", describe(&conflict.change)));
@@ -229,8 +228,7 @@ impl Documents {
         let Some(seen) = seen.filter(|seen| self.is_source() || seen.merged.heads.latest().is_some()) else { return };
         let metrics = &self.node.telemetry.metrics;
         let held = HeldNote::all(&self.gateway());
-        let labels: BTreeSet<[&str; 2]> =
-            held.iter().map(|note| [&*note.document, if note.closed { "closed" } else { "kept" }]).cold_collect();
+        let labels: BTreeSet<[&str; 2]> = held.iter().map(|note| [&*note.document, if note.closed { "closed" } else { "kept" }]).collect();
         metrics.remove_series(&CONFIG_DOCUMENT_HELD, |values| !labels.contains(&[&*values[0], &*values[1]]));
         for values in &labels {
             metrics.gauge(&CONFIG_DOCUMENT_HELD, values).set(1.0);
@@ -277,7 +275,7 @@ fn content_diff(before: Option<&Arc<DocumentContent>>, after: Option<&Arc<Docume
     };
     let before = files(before);
     let after = files(after);
-    let keys: BTreeSet<_> = before.keys().chain(after.keys()).cold_collect();
+    let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();
     let one = |key: &Option<Arc<str>>| {
         let [old, new] = [before.get(key), after.get(key)].map(|file| file.map_or(&[][..], |(_, bytes)| bytes));
         if old == new {

@@ -17,7 +17,6 @@ use cluster::{
     documents::{BlobId, Library},
     transfer_pace::TransferPace,
 };
-use config::ColdSort as _;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -99,7 +98,7 @@ impl Documents {
         let mut sources: Vec<OtherMember> = self.other_members().into_iter().filter(|it| it.is_alive).collect();
         let first = usize::try_from(self.world.random_u64() % sources.len().max(1) as u64).unwrap_or_default();
         sources.rotate_left(first);
-        sources.cold_sort_by_key(|source| *source.name != *author);
+        sources.sort_by_key(|source| *source.name != *author);
         let mut missing = ids.to_vec();
         for source in sources.iter().take(SOURCES_MAX) {
             for some in missing.chunks(ASKED_MAX) {

@@ -2,7 +2,7 @@
 //! way before.
 
 use super::{trial_endpoints::used_services, verdict::SERVICE_PREFIX};
-use config::{ColdCollect as _, GatewayConfig, Route, ServiceName};
+use config::{GatewayConfig, Route, ServiceName};
 use data_plane::{
     live::{
         endpoint_watch::{EndpointWatch, WaitingEndpoint},
@@ -37,12 +37,12 @@ impl TrialWatch {
     /// Blocks.
     pub(super) fn begin(served: &Snapshot, draft: &GatewayConfig, upstreams: &Upstreams) -> Self {
         let diff = config::diff(served.gateway.without_objects(), draft);
-        let changed_services: BTreeSet<&str> = diff.services.changed.iter().map(|name| &**name).cold_collect();
+        let changed_services: BTreeSet<&str> = diff.services.changed.iter().map(|name| &**name).collect();
         let leads_to_changed = |route: &Route| route.services().iter().any(|it| changed_services.contains(it.name.as_str()));
         let changed = diff.affected_routes(draft);
-        let used = served.gateway.routes.iter().flat_map(|route| route.services()).map(|service| service.name.clone()).cold_collect();
+        let used = served.gateway.routes.iter().flat_map(|route| route.services()).map(|service| service.name.clone()).collect();
         let watched = used_services(draft, changed.iter().copied()).into_keys().cloned().collect();
-        let services = changed.iter().flat_map(|route| route.services()).map(|service| service.name.clone()).cold_collect();
+        let services = changed.iter().flat_map(|route| route.services()).map(|service| service.name.clone()).collect();
         let changed_routes = changed.iter().map(|route| route.id.to_string()).collect();
         let delivering = draft.queues.iter().filter(|queue| leads_to_changed(&queue.route)).map(|queue| queue.config.name.to_string());
         let changed_queues = diff.queues.added.iter().chain(&diff.queues.changed).map(ToString::to_string).chain(delivering).collect();
@@ -85,11 +85,11 @@ impl TrialWatch {
                 return failures.get(&ServiceName::new(service)).copied().unwrap_or_default();
             }
             let route = self.served.routes.get(id).or_else(|| self.served.routes.get(without_version(id)));
-            let names: BTreeSet<&ServiceName> = route.into_iter().flat_map(|route| route.services()).map(|it| &it.name).cold_collect();
+            let names: BTreeSet<&ServiceName> = route.into_iter().flat_map(|route| route.services()).map(|it| &it.name).collect();
             of_any + names.into_iter().filter_map(|name| failures.get(name)).sum::<u64>()
         };
         let failing = answers.iter().filter(|(_, answers)| answers.failed > 0);
-        failing.map(|(id, _)| (id.clone(), of_route(id))).filter(|(_, count)| *count > 0).cold_collect()
+        failing.map(|(id, _)| (id.clone(), of_route(id))).filter(|(_, count)| *count > 0).collect()
     }
 }
 

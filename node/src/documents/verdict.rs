@@ -1,6 +1,5 @@
 //! Judges the canary trial of a configuration change: whether errors have risen, and whether requests hang.
 
-use config::ColdSort as _;
 use data_plane::{
     live::endpoint_watch::WaitingEndpoint,
     telemetry::{
@@ -182,7 +181,7 @@ pub(super) fn rise(
                 [Share(_, 0), Share(_, 0)] => usual(None).to_vec(),
                 known => known.to_vec(),
             };
-            usual.cold_sort_by_key(|share| share.1 == 0);
+            usual.sort_by_key(|share| share.1 == 0);
             let compared = 1 + usize::from(usual[1].1 > 0);
             let share_of = |route| class.statuses.iter().map(|statuses| forecast(route, statuses).share).sum::<f64>().min(1.0);
             let mut foretold = share_of(route);

@@ -12,7 +12,7 @@ use crate::{
 };
 use api::configuration::ReloadReport;
 use cluster::{FileStamp, World, offload, planted};
-use config::{ColdSort as _, ConfigSource, LoadResult};
+use config::{ConfigSource, LoadResult};
 use data_plane::telemetry::problems::ProblemKind;
 use data_plane::{
     live::{
@@ -330,7 +330,7 @@ async fn wait_until_unchanged(world: &Arc<dyn World>, watched: &[PathBuf], mut l
 fn watched(running: &RunningNode, files: Vec<PathBuf>) -> Vec<PathBuf> {
     let mut watched = files;
     watched.extend(running.gateway().files.iter().cloned());
-    watched.cold_sort();
+    watched.sort();
     watched.dedup();
     watched
 }

@@ -5,7 +5,7 @@ use super::{switch::ConfigurationSwitch, tasks::NodeTasks};
 use crate::{admin::NodeBackend, node::Node};
 use actors::runtime::root_watchdog::RootWatchdog;
 use cluster::{World, lock};
-use config::{ColdSort as _, ConfigDiff, GatewayConfig, ListenerName, Secret};
+use config::{ConfigDiff, GatewayConfig, ListenerName, Secret};
 use data_plane::{
     live::{drain::ShutdownMode, failed_handshakes::FailedHandshake, reload_request::ReloadRequest, start_error::StartError},
     records::clients::format_date,
@@ -87,7 +87,7 @@ impl RunningNode {
                 ));
             }
         }
-        lines.cold_sort();
+        lines.sort();
         lines.concat()
     }
 

@@ -9,7 +9,7 @@ use cluster::{
     Disk, World, offload,
     store::{NodeStore, StoreError},
 };
-use config::{ColdCollect as _, ConfigSource, GatewayConfig, LoadResult};
+use config::{ConfigSource, GatewayConfig, LoadResult};
 use data_plane::telemetry::log;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -31,7 +31,7 @@ impl SavedConfiguration {
     /// Collects the texts of a configuration's files. `None` for a configuration that was not read from files.
     pub(crate) fn from_gateway(gateway: &GatewayConfig) -> Option<Self> {
         let (main, _) = gateway.sources.first()?;
-        Some(Self { main: main.clone(), texts: gateway.sources.iter().chain(&gateway.body_files).cloned().cold_collect() })
+        Some(Self { main: main.clone(), texts: gateway.sources.iter().chain(&gateway.body_files).cloned().collect() })
     }
 
     pub(crate) fn read(store: &NodeStore) -> Option<Self> {

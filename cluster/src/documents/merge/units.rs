@@ -1,7 +1,6 @@
 //! Groups the revisions of configuration documents that are not merged yet into units, each of which is served whole or not at all.
 
 use super::super::{BlobId, ChangeSet, DocumentList, Head};
-use config::ColdSort as _;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Document revisions that are served together or not at all: those of a change set, with the later ones that have replaced some of them;
@@ -42,13 +41,13 @@ pub(super) fn of(heads: Vec<Arc<Head>>, sets: &BTreeMap<BlobId, ChangeSet>, list
     let mut waiting = Vec::new();
     let mut refused = Vec::new();
     for (mut unit, why) in units.into_values() {
-        unit.cold_sort_by(|a, b| a.order().cmp(&b.order()));
+        unit.sort_by(|a, b| a.order().cmp(&b.order()));
         match why {
             Some(why) => refused.push((unit, why)),
             None => waiting.push(unit),
         }
     }
-    waiting.cold_sort_by(|a, b| a.last().map(|head| head.order()).cmp(&b.last().map(|head| head.order())));
+    waiting.sort_by(|a, b| a.last().map(|head| head.order()).cmp(&b.last().map(|head| head.order())));
     (waiting, refused)
 }
 

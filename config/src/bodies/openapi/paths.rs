@@ -2,7 +2,7 @@
 //!
 //! Unlike a route's `match`, an OpenAPI path may have parameters within a segment. Segments are percent-decoded before they are compared.
 
-use crate::{ColdSort as _, percent};
+use crate::percent;
 use http::Method;
 use std::{borrow::Cow, collections::HashMap, sync::Arc};
 
@@ -165,7 +165,7 @@ impl PathTree {
         });
         found.ok_or_else(|| {
             others.extend(others.contains(&Method::GET).then_some(Method::HEAD));
-            others.cold_sort_by(|a, b| a.as_str().cmp(b.as_str()));
+            others.sort_by(|a, b| a.as_str().cmp(b.as_str()));
             others.dedup();
             others
         })

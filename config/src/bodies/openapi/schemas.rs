@@ -4,15 +4,12 @@
 //! skipped, and reported as unchecked (in `gaps`) for each schema that contains or refers to it.
 
 use super::{DocumentRules, ValueShape};
-use crate::{
-    ColdCollect as _,
-    bodies::{
-        BodySchema,
-        json_files::Located,
-        looking_pattern::{FORMAT_START, LookingPattern},
-        schema::{LookingFormat, require_also, simplify_alternatives},
-        schema_pattern::strict_pattern,
-    },
+use crate::bodies::{
+    BodySchema,
+    json_files::Located,
+    looking_pattern::{FORMAT_START, LookingPattern},
+    schema::{LookingFormat, require_also, simplify_alternatives},
+    schema_pattern::strict_pattern,
 };
 use jsonschema::PatternCache;
 use serde_json::{Map, Value, json};
@@ -172,7 +169,7 @@ impl<'f> SchemaCompiler<'f> {
             ("type", Value::String(name)) if name == "file" => return None,
             ("type", _) => {
                 let names: BTreeSet<_> =
-                    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter().map(type_name).cold_collect();
+                    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter().map(type_name).collect();
                 (!names.is_empty() && names.iter().all(|name| TYPES.contains(name))).then(|| json!(names))
             }
             ("enum", Value::Array(values)) => Some(enumeration(values, schema.text("type"))),
@@ -193,7 +190,7 @@ impl<'f> SchemaCompiler<'f> {
             ) => value.as_f64().filter(|count| *count >= 0.0 && count.fract() == 0.0).map(|count| json!(count as u64)),
             ("pattern", Value::String(_)) => return None,
             ("required", Value::Array(names)) => {
-                Some(json!(names.iter().filter_map(Value::as_str).filter(|name| !read_only.contains(name)).cold_collect::<BTreeSet<_>>()))
+                Some(json!(names.iter().filter_map(Value::as_str).filter(|name| !read_only.contains(name)).collect::<BTreeSet<_>>()))
             }
             ("properties" | "dependentSchemas", Value::Object(_)) => {
                 Some(written.members().map(|(name, inner)| (name, self.convert(inner, none, notes))).collect())
@@ -287,7 +284,7 @@ impl<'f> SchemaCompiler<'f> {
         // An alternative without a name or a list may be meant by any value.
         if discriminator.value["defaultMapping"].is_null() && listed.iter().all(|(has_name, values)| *has_name || !values.is_empty()) {
             let known: BTreeSet<_> =
-                choices.iter().map(|(value, _)| *value).chain(listed.into_iter().flat_map(|(_, values)| values)).cold_collect();
+                choices.iter().map(|(value, _)| *value).chain(listed.into_iter().flat_map(|(_, values)| values)).collect();
             require_also(schema, json!({ "properties": { field: { "if": { "type": "string" }, "then": { "enum": known } } } }));
         }
         let has_one_of = |values: Vec<&str>| json!({ "type": "object", "required": [field], "properties": { field: { "enum": values } } });
@@ -343,7 +340,7 @@ fn read_only_fields(schema: Located<'_>) -> BTreeSet<&str> {
         parts.any(|part| part.value["readOnly"] == true || part.resolved().is_ok_and(|part| part.value["readOnly"] == true))
     };
     let fields = parts(schema, &["allOf"]).flat_map(|part| part.get("properties").members());
-    fields.filter(|(_, field)| is_read_only(*field)).map(|(name, _)| name).cold_collect()
+    fields.filter(|(_, field)| is_read_only(*field)).map(|(name, _)| name).collect()
 }
 
 /// Whether a field of a form is a file, or a list of them. A field without a type may be a file, and Django REST framework describes a file

@@ -3,7 +3,7 @@
 //! Routes that require different values of one header or query parameter count as disjoint, so such pairs are skipped. With a route for
 //! each tenant, that is nearly every pair.
 
-use crate::{ColdSort as _, RouteMatcher, ValueMatch};
+use crate::{RouteMatcher, ValueMatch};
 use std::collections::HashMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -55,7 +55,7 @@ impl<'m> RoutesByValue<'m> {
         routes.open.extend((routes.sorted..self.count).filter(|index| routes.exact.binary_search(index).is_err()));
         routes.sorted = self.count;
         let mut found = [&routes.open[..], routes.by_value.get(value).map_or(&[], Vec::as_slice)].concat();
-        found.cold_sort();
+        found.sort();
         Box::new(found.into_iter())
     }
 }

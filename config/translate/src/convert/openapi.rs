@@ -5,7 +5,7 @@
 
 use crate::convert::toml_text::{quoted, quoted_list};
 use config::{
-    ApiDocument, ApiOperation, ColdCollect as _, ConfigProblem, ConfigSource, DocumentRules, ParameterPlace,
+    ApiDocument, ApiOperation, ConfigProblem, ConfigSource, DocumentRules, ParameterPlace,
     bodies::{
         json_files::{JsonFiles, Located},
         server_urls, split_url, written_operations,
@@ -72,7 +72,7 @@ impl Conversion<'_> {
         let needs: Vec<_> =
             operations.iter().map(|it| (format!("{} {}", it.method, it.path), security(&it.operation.value["security"]))).collect();
         let schemes: BTreeSet<&str> =
-            needs.iter().flat_map(|(_, security)| alternatives(security)).flatten().map(|(scheme, _)| scheme).cold_collect();
+            needs.iter().flat_map(|(_, security)| alternatives(security)).flatten().map(|(scheme, _)| scheme).collect();
         let providers = self.providers(&schemes);
         self.route(&name, &needs.iter().map(|(key, security)| (&**key, security)).collect(), &providers);
 
@@ -90,7 +90,7 @@ impl Conversion<'_> {
         let members = operations.iter().flat_map(|it| it.operation.members()).chain(self.root.members());
         let of_gateways = ["x-kong-", "x-amazon-apigateway-", "x-google-", "x-tyk-", "x-apisix-"];
         let extensions: BTreeSet<_> =
-            members.map(|(key, _)| key).filter(|key| of_gateways.iter().any(|start| key.starts_with(start))).cold_collect();
+            members.map(|(key, _)| key).filter(|key| of_gateways.iter().any(|start| key.starts_with(start))).collect();
         self.left_out("the settings of other gateways", extensions.into_iter().map(String::from).collect());
         let unchecked = self.document.operations.iter().filter(|it| !it.unchecked.is_empty()).map(|it| it.name.to_string());
         self.left_out("checks that `shoal check` names", self.document.skipped.iter().cloned().chain(unchecked).collect());
@@ -266,7 +266,7 @@ fn access(security: &Value, providers: &BTreeMap<&str, String>) -> (Access, bool
 }
 
 fn list<'t>(texts: impl Iterator<Item = &'t str>) -> String {
-    quoted_list(texts.cold_collect::<BTreeSet<_>>())
+    quoted_list(texts.collect::<BTreeSet<_>>())
 }
 
 /// Turns a string into a name that needs no quotes in TOML. Returns `otherwise` if the string has no letter or digit.

@@ -9,7 +9,6 @@ use super::{
     paths::{Paths, escape, is_plain},
     toml_text::{Keys, Table, one_or_many, text},
 };
-use config::{ColdCollect as _, ColdSort as _};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -162,7 +161,7 @@ pub(super) fn routes(rules: &[Rule], hosts: &[String]) -> Result<Vec<Table>, Con
         }
     }
     later.reverse();
-    later.cold_sort_by_key(|placed| placed.rule.position);
+    later.sort_by_key(|placed| placed.rule.position);
     Ok(tables(&later, hosts))
 }
 
@@ -203,7 +202,7 @@ fn place<'a>(rule: &'a Rule, is_taken: impl Fn(&str) -> bool, taken_methods: &[&
     let methods: Vec<&str> = rule.methods.iter().map(String::as_str).collect();
     let own: Vec<Place<'_>> = hosts.iter().map(|host| Place { host, path: path.clone(), reach, methods: methods.clone() }).collect();
 
-    let mut places: BTreeSet<Place<'_>> = own.iter().cloned().cold_collect();
+    let mut places: BTreeSet<Place<'_>> = own.iter().cloned().collect();
     for theirs in later.iter().filter(|other| rule.paths.may_overlap(&other.rule.paths)).flat_map(|other| &other.places) {
         if theirs.path.starts_with(start) || start.starts_with(&theirs.path) {
             places.extend(own.iter().filter(|own| theirs.specificity() > own.specificity()).filter_map(|own| own.intersection(theirs)));

@@ -7,7 +7,7 @@ use super::{
     ledger::Ledger,
     toml_text::{Keys, Table, write_comment},
 };
-use config::{ColdSort as _, ConfigProblem, Severity, load_text, problem::codes, source::WithoutExternalValues};
+use config::{ConfigProblem, Severity, load_text, problem::codes, source::WithoutExternalValues};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -88,7 +88,7 @@ impl Output {
         self.head.insert(1, LEGEND.into());
         self.head.extend(ledger.take_comments().iter().map(ToString::to_string));
         let rank = |table: &Table| ["[node", "[listen", "[auth", "[limit"].iter().position(|kind| table.header.starts_with(kind));
-        self.tables.cold_sort_by_key(|table| rank(table).unwrap_or(usize::MAX));
+        self.tables.sort_by_key(|table| rank(table).unwrap_or(usize::MAX));
         let mut text = match self.repaired(&mut ledger) {
             Ok(text) => text,
             Err(error) => return self.all_closed(&error.message, ledger),

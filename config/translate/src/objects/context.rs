@@ -12,7 +12,7 @@ use super::{
     problem::{Problem, Reason},
     specs::{Reference, Unreadable, gateway::GrantSpec},
 };
-use config::{CertificateFiles, ColdSort as _, ObjectSettings, documents::ObjectFiles, shared_definitions::SharedDefinitions};
+use config::{CertificateFiles, ObjectSettings, documents::ObjectFiles, shared_definitions::SharedDefinitions};
 use serde::de::DeserializeOwned;
 use std::{cell::RefCell, collections::HashMap, path::PathBuf, sync::Arc};
 
@@ -95,7 +95,7 @@ impl<'a> Context<'a> {
 
     pub(super) fn finish(self) -> (Dependencies, Vec<Problem>) {
         let mut seen = self.seen.into_inner();
-        seen.cold_sort();
+        seen.sort();
         seen.dedup();
         let stamps: Vec<u64> = seen.iter().map(|dependency| self.inputs.stamp(dependency)).collect();
         (seen.into_iter().zip(stamps).collect(), self.notes.into_inner())
@@ -151,7 +151,7 @@ impl<'a> Context<'a> {
     pub(super) fn all(&self, kind: ObjectKind, namespace: &Arc<str>) -> Vec<&'a Arc<Body>> {
         self.depend_on(Dependency::All(kind, Arc::clone(namespace)));
         let mut all: Vec<_> = self.inputs.store.all(kind, namespace).collect();
-        all.cold_sort_by_key(|body| body.age());
+        all.sort_by_key(|body| body.age());
         all
     }
 

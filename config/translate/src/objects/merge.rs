@@ -12,8 +12,8 @@ use super::{
     translator::{HostCertificate, Translated},
 };
 use config::{
-    AuthProvider, ColdCollect as _, ColdSort as _, GatewayConfig, HostCertificates, Limit, ListenerConfig, ListenerTls, ObjectSettings,
-    ObjectsConfig, Route, RoutingTable, ServiceConfig, ServiceName, documents::ObjectFiles, routing_table::assign_slots,
+    AuthProvider, GatewayConfig, HostCertificates, Limit, ListenerConfig, ListenerTls, ObjectSettings, ObjectsConfig, Route, RoutingTable,
+    ServiceConfig, ServiceName, documents::ObjectFiles, routing_table::assign_slots,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -52,7 +52,7 @@ impl Merger {
     /// Returns the Kubernetes Services whose EndpointSlices point at a port of shoal's own pods. Such endpoints get no requests.
     pub(super) fn services_at_own_ports(&self) -> BTreeSet<&ObjectKey> {
         let sources = self.services.values().filter_map(|service| service.pods.as_ref());
-        sources.filter(|source| source.names_own_port).map(|source| &source.service).cold_collect()
+        sources.filter(|source| source.names_own_port).map(|source| &source.service).collect()
     }
 
     pub(super) fn merge(
@@ -110,7 +110,7 @@ impl Merger {
             certificates.extend(&outcome.certificates);
             sum.files.extend(outcome.files.iter().map(|(path, content)| (path.clone(), Arc::clone(content))));
         }
-        certificates.cold_sort_by_key(|certificate| !certificate.has_host);
+        certificates.sort_by_key(|certificate| !certificate.has_host);
         let mut seen = HashSet::new();
         certificates.retain(|certificate| seen.insert(&certificate.host));
         let of_file = base.listeners.iter().map(|listener| with_certificates(listener, &certificates, &own.settings));
@@ -133,7 +133,7 @@ impl Merger {
             telemetry,
             listeners,
             services: sum.services,
-            limits: base.limits.iter().cloned().chain(sum.limits.into_values()).cold_collect(),
+            limits: base.limits.iter().cloned().chain(sum.limits.into_values()).collect(),
             providers: [of_routes, &sum.providers, of_operators].concat(),
             routes: Arc::clone(&self.routes),
             carried,

@@ -5,7 +5,6 @@
 //! read.
 
 use super::{ObjectKey, ObjectStore, gateways::covers};
-use config::ColdSort as _;
 use serde_json::json;
 use std::{
     cmp::Reverse,
@@ -78,7 +77,7 @@ impl HostOwners {
             let rank = (!claim.namespace.is_empty(), is_late, record.unwrap_or(records.len()), narrowness);
             ranked.push((rank, *claim, key, record.is_some()));
         }
-        ranked.cold_sort_by_key(|(rank, ..)| *rank);
+        ranked.sort_by_key(|(rank, ..)| *rank);
         let mut owners = HashMap::<(&str, &str), &Arc<str>>::new();
         let mut decided = Self::default();
         for (_, claim, key, is_recorded) in ranked {

@@ -14,7 +14,7 @@ use super::{
     text, text_or,
 };
 use crate::convert::{ConvertError, toml_text::write_comment};
-use config::{CertificateCheck, ColdCollect as _, source::WithoutExternalValues};
+use config::{CertificateCheck, source::WithoutExternalValues};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -113,7 +113,7 @@ pub fn convert_objects(documents: &[Value], host: &dyn ObjectHost, now: Instant)
     for _ in 0..4 {
         translator.translate(&store, (&base, true), host, now);
         let named = translator.dependencies().filter_map(|it| if let Dependency::Object(key) = it { Some(key) } else { None });
-        let missing: BTreeSet<ObjectKey> = named.filter(|key| store.get(key).is_none()).cloned().cold_collect();
+        let missing: BTreeSet<ObjectKey> = named.filter(|key| store.get(key).is_none()).cloned().collect();
         for ObjectKey { kind, namespace, name } in missing.iter().filter(|key| matches!(key.kind, ObjectKind::Service | ObjectKind::Secret))
         {
             store.put_draft(*kind, &json!({ "metadata": { "namespace": namespace, "name": name }, "spec": { "type": ASSUMED } }));
@@ -126,7 +126,7 @@ pub fn convert_objects(documents: &[Value], host: &dyn ObjectHost, now: Instant)
 fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
     let mut store = ObjectStore::default();
     let objects = objects_of(documents);
-    let keys: BTreeSet<ObjectKey> = objects.iter().map(|(kind, object)| ObjectKey::of(*kind, object)).cold_collect();
+    let keys: BTreeSet<ObjectKey> = objects.iter().map(|(kind, object)| ObjectKey::of(*kind, object)).collect();
     for (kind, object) in objects.into_iter().filter(|(kind, _)| *kind != ObjectKind::GatewayClass) {
         let (mut object, key) = (object.clone(), ObjectKey::of(kind, object));
         let is_name = |name: &str| {

@@ -18,7 +18,6 @@ use super::{
     status::{condition, holds_unless},
     translator::Outcome,
 };
-use config::ColdSort as _;
 use rule::RuleTranslation;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,7 +75,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
             parents.push((reference, &*parent.gateway, attached.err()));
         }
     }
-    outcome.attached.cold_sort();
+    outcome.attached.sort();
     outcome.attached.dedup();
 
     let mut problems = BTreeMap::<&ObjectKey, RuleProblems>::new();

@@ -13,7 +13,7 @@ use super::{
     table::{Entry, Origin, Table},
     text, texts,
 };
-use config::{ColdSort as _, allowances::SharedKind, documents::ObjectFiles, names::is_valid_name, strip_bom};
+use config::{allowances::SharedKind, documents::ObjectFiles, names::is_valid_name, strip_bom};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use toml::de::{DeTable, DeValue};
@@ -184,7 +184,7 @@ fn entries(map: &ObjectKey, content: &[u8]) -> Result<Vec<Entry>, SettingsError>
             }
         }
     }
-    found.cold_sort_by_key(|(at, _)| *at);
+    found.sort_by_key(|(at, _)| *at);
     if found.is_empty() || found.len() > 1_000 {
         return Err(SettingsError::KeyCount { map: map.clone(), count: found.len() });
     }

@@ -15,9 +15,7 @@ use super::{
     tenants::Selection,
     tls_policy::PolicyUse,
 };
-use config::{
-    CertificateFiles, ColdCollect as _, ColdSort as _, GatewayConfig, HeldState, HostPattern, MAIN_DOCUMENT, Route, documents::ObjectFiles,
-};
+use config::{CertificateFiles, GatewayConfig, HeldState, HostPattern, MAIN_DOCUMENT, Route, documents::ObjectFiles};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -219,7 +217,7 @@ impl Translator {
         let of_data =
             self.dependencies().filter_map(|it| if let Dependency::Object(key) = it { key.kind.has_data().then_some(key) } else { None });
         let record = self.base.as_ref().and_then(|(base, _)| super::host_owners_key(&base.objects.as_ref()?.settings));
-        let named: BTreeSet<&ObjectKey> = of_data.chain(&record).cold_collect();
+        let named: BTreeSet<&ObjectKey> = of_data.chain(&record).collect();
         store.retain_data(|key| named.contains(key));
         named.into_iter().filter(|key| store.unfetched_version(key).is_some()).cloned().collect()
     }
@@ -260,7 +258,7 @@ impl Translator {
     fn own_problems(&self) -> Vec<(ObjectKey, Problem)> {
         let of_objects = self.objects.iter().flat_map(|it| it.all_notes().map(|note| (it.body.key.clone(), note.clone())));
         let mut parents: Vec<_> = self.gateways.parents.iter().collect();
-        parents.cold_sort_by_key(|(key, _)| *key);
+        parents.sort_by_key(|(key, _)| *key);
         let of_parents = parents.into_iter().flat_map(|(key, parent)| parent.problems().into_iter().map(move |it| (key.clone(), it)));
         let own_port = Problem::new(Reason::OwnPort, "an endpoint gets no requests: it is a port of shoal's own pods");
         let of_services = self.merger.services_at_own_ports().into_iter().map(|key| (key.clone(), own_port.clone()));
@@ -286,7 +284,7 @@ fn decide_owners(gateways: &Gateways, objects: &[Translated], records: [&OwnerRe
     for object in objects {
         claims.extend(object.outcome.iter().flat_map(|outcome| &outcome.claims).map(|(_, claim)| (&*object.body, claim)));
     }
-    claims.cold_sort_by(|a, b| a.0.age().cmp(&b.0.age()));
+    claims.sort_by(|a, b| a.0.age().cmp(&b.0.age()));
     HostOwners::decide(&claims.into_iter().map(|(_, claim)| claim).collect::<Vec<_>>(), records)
 }
 
@@ -302,7 +300,7 @@ fn update_objects(objects: &mut Vec<Translated>, inputs: Inputs<'_>) -> bool {
     let ingress = inputs.settings.ingress.as_ref();
     let kinds = gateway.iter().flat_map(|_| [ObjectKind::HttpRoute, ObjectKind::GrpcRoute]).chain(ingress.map(|_| ObjectKind::Ingress));
     let mut bodies: Vec<&Arc<Body>> = kinds.flat_map(|kind| inputs.store.all(kind, "")).collect();
-    bodies.cold_sort_by(|a, b| a.age().cmp(&b.age()));
+    bodies.sort_by(|a, b| a.age().cmp(&b.age()));
     let controller = gateway.map(|gateway| gateway.controller()).unwrap_or_default();
     let mut has_changed = objects.len() != bodies.len();
     let mut earlier = std::mem::replace(objects, Vec::with_capacity(bodies.len())).into_iter().peekable();

@@ -6,7 +6,6 @@
 use super::current_snapshot::CurrentSnapshot;
 use crate::cache::ResponseCache;
 use cluster::{World, offload};
-use config::ColdCollect as _;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// The minimum time between two sweeps of the response cache, each of which visits every entry.
@@ -33,7 +32,7 @@ async fn sweep(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, cache: &Ar
         let cache = cache.clone();
         offload(&*world, move || {
             let routes = current.served_routes().filter_map(|live| live.cache.as_ref());
-            let since: BTreeMap<_, _> = routes.map(|route| (route.tags[0], route.since)).cold_collect();
+            let since: BTreeMap<_, _> = routes.map(|route| (route.tags[0], route.since)).collect();
             // A route that is unknown here has been removed, or belongs to another node of the region.
             cache.sweep(|response| response.began >= *since.get(&response.tags[0]).unwrap_or(&changed));
         })

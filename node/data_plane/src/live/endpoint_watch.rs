@@ -3,7 +3,7 @@
 
 use crate::{live::snapshot::Snapshot, outbound::upstream::Upstreams};
 use actors::service::{EndpointState, RequestCounts};
-use config::{ColdSort as _, ServiceName};
+use config::ServiceName;
 use serde::{Deserialize, Serialize};
 use std::{
     cmp::Reverse,
@@ -127,7 +127,7 @@ impl EndpointWatch {
                 }
             }
         }
-        waiting.cold_sort_by_key(|it| Reverse(it.sent - it.ended));
+        waiting.sort_by_key(|it| Reverse(it.sent - it.ended));
         waiting.truncate(WAITING_MAX);
         waiting
     }

@@ -54,7 +54,7 @@ use crate::{
 use actors::{credentials::api_keys::ApiKeyRegistry, limiter::Limiter};
 use closed_routes::ClosedRoutes;
 use cluster::World;
-use config::{ColdSort as _, GatewayConfig, QueueWithRoute, RecentRequestsConfig, Route, RoutingTable, ServiceName};
+use config::{GatewayConfig, QueueWithRoute, RecentRequestsConfig, Route, RoutingTable, ServiceName};
 use fnv::FnvHasher;
 use purge_scopes::PurgeScopes;
 use services_by_name::ServicesByName;
@@ -373,7 +373,7 @@ impl Snapshot {
     pub fn limits_by_name(&self) -> &[LiveLimit] {
         self.sorted_limits.get_or_init(|| {
             let mut all: Vec<_> = self.limits().cloned().collect();
-            all.cold_sort_by(|a, b| a.limit.name.as_str().cmp(b.limit.name.as_str()));
+            all.sort_by(|a, b| a.limit.name.as_str().cmp(b.limit.name.as_str()));
             all
         })
     }

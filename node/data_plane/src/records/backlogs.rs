@@ -8,7 +8,6 @@ use cluster::{
     lock,
     replica::{Record, RecordEdit, RecordId, RecordKind},
 };
-use config::{ColdCollect as _, ColdSort as _};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -51,8 +50,8 @@ impl ReplicatedRecords {
     /// Stores a node's backlog, limited to the `QUEUES_MAX` queues with the most messages. Blocks.
     pub(crate) fn write_backlog(&self, mut backlog: NodeBacklog) -> Result<Vec<Record>, RecordWriteError> {
         let mut queues: Vec<_> = backlog.queues.into_iter().collect();
-        queues.cold_sort_by_key(|(_, (waiting, dead))| std::cmp::Reverse(waiting + dead));
-        backlog.queues = queues.into_iter().take(QUEUES_MAX).cold_collect();
+        queues.sort_by_key(|(_, (waiting, dead))| std::cmp::Reverse(waiting + dead));
+        backlog.queues = queues.into_iter().take(QUEUES_MAX).collect();
         if backlog == self.backlog_of(&backlog.node) {
             return Ok(Vec::new());
         }

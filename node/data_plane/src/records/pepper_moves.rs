@@ -14,7 +14,6 @@ use cluster::{
     keyring::KeyId,
     replica::{Record, RecordEdit, RecordId, RecordKind, batches},
 };
-use config::ColdSort as _;
 use serde_json::{Map, Value};
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -95,6 +94,6 @@ pub fn describe_dependents(keys: &[Arc<ApiKey>]) -> Vec<DependentCredential> {
         .into(),
     };
     let mut described: Vec<_> = keys.iter().map(describe).collect();
-    described.cold_sort_by(|a, b| (&a.owner, &a.id).cmp(&(&b.owner, &b.id)));
+    described.sort_by(|a, b| (&a.owner, &a.id).cmp(&(&b.owner, &b.id)));
     described
 }

@@ -9,7 +9,6 @@ use cluster::{
     replica::{LostEdit, Record, RecordId, RecordKind, SteadyClock, hour_of},
     store::{RECORDS_FILE, StoreError},
 };
-use config::ColdCollect as _;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -99,7 +98,7 @@ impl RecordState {
     }
 
     fn encode_records(&self, ids: &[RecordId]) -> BTreeMap<RecordId, Option<Bytes>> {
-        let mut records: BTreeMap<RecordId, Option<Bytes>> = ids.iter().map(|id| (*id, None)).cold_collect();
+        let mut records: BTreeMap<RecordId, Option<Bytes>> = ids.iter().map(|id| (*id, None)).collect();
         records.extend(self.replica.encoded(ids.iter().copied()).map(|(id, written)| (id, Some(written))));
         records
     }

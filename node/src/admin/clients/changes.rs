@@ -18,7 +18,7 @@ use cluster::{
     member::MemberLiveness,
     replica::{Record, RecordId},
 };
-use config::{AdminRole, ColdCollect as _};
+use config::AdminRole;
 use data_plane::records::clients::{self, AppliedChange, ChangeContext, ChangeError, StateCheck};
 use futures_util::future::join_all;
 use http::{HeaderName, HeaderValue, StatusCode, header};
@@ -169,7 +169,7 @@ fn gone_since(node: &Node, missing: &[String]) -> BTreeMap<String, Option<String
         MemberLiveness::Gone { since } => Some(clients::format_date(wall - now.saturating_duration_since(since))),
         MemberLiveness::Alive | MemberLiveness::Left => None,
     };
-    missing.iter().map(|name| (name.clone(), gone(name))).cold_collect()
+    missing.iter().map(|name| (name.clone(), gone(name))).collect()
 }
 
 fn key_path(key: &ApiKeyReport) -> String {

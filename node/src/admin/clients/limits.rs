@@ -5,7 +5,7 @@ use crate::{
     node::Node,
 };
 use api::clients::{LimitOfClient, LimitsOfClient};
-use config::{ColdCollect as _, ColdSort as _, KeyPart, Limit, LimitMode};
+use config::{KeyPart, Limit, LimitMode};
 use data_plane::{records::clients, request::admit::limits::key_text::key_part_name};
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -24,15 +24,15 @@ fn client_limits(node: &Node, name: &str) -> LimitsOfClient {
     let (snapshot, registry, wall) = (node.snapshot.load(), &node.records.keys, node.world.wall_time());
     let client = node.records.with_replica(|replica| clients::client_report(&clients::find_client(replica, name)?));
     let own_plan: Option<Arc<str>> = client.and_then(|client| client.plan);
-    let of_providers: BTreeSet<Arc<str>> = snapshot.providers.iter().filter_map(|live| live.provider.plan.clone()).cold_collect();
+    let of_providers: BTreeSet<Arc<str>> = snapshot.providers.iter().filter_map(|live| live.provider.plan.clone()).collect();
     let has_plan = |of_key: Option<&Arc<str>>, limit: &Limit| {
         limit.plan.as_ref().is_none_or(|plan| of_key.or(own_plan.as_ref()).map_or_else(|| of_providers.contains(plan), |own| own == plan))
     };
     let mut keys = registry.keys_of_client(name);
     keys.retain(|key| key.check_valid(wall).is_ok());
-    keys.cold_sort_by_key(|key| *key.id.bytes());
+    keys.sort_by_key(|key| *key.id.bytes());
     let plans: BTreeSet<Option<&Arc<str>>> =
-        keys.iter().map(|key| key.terms.plan.as_ref()).chain(keys.is_empty().then_some(None)).cold_collect();
+        keys.iter().map(|key| key.terms.plan.as_ref()).chain(keys.is_empty().then_some(None)).collect();
     let row = |limit: &Limit, key: Option<String>| {
         let value = |part: &KeyPart| match part {
             KeyPart::Client => Some(name.to_string()),

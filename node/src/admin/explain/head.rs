@@ -36,7 +36,7 @@ pub(super) fn of(admitted: &AdmittedRequest<'_>, target: &ForwardTarget<'_>, par
         (name.to_string(), if is_secret { MASKED.into() } else { super::header_text(value) })
     };
     let mut lines: Vec<_> = headers.iter().map(shown).collect();
-    config::ColdSort::cold_sort_by_key(&mut lines[..], |(name, _)| (name != "host", name.clone()));
+    lines.sort_by_key(|(name, _)| (name != "host", name.clone()));
 
     let mut changes = target_changes(admitted, target, parts);
     for name in inputs.sent.keys().filter(|name| !headers.get_all(*name).iter().eq(inputs.sent.get_all(*name))) {

@@ -5,7 +5,7 @@ use super::{
     replay::Replay,
     schema_fit::{Fault, Fit, OpenRule, Schema, digest_of},
 };
-use config::{BodySchema, ColdSort as _};
+use config::BodySchema;
 use data_plane::{
     bodies::fault::Violation,
     request::{ForeseenChecks, Rejection},
@@ -55,7 +55,7 @@ impl Schemas {
                 None => checked.open.push(OpenRule::opaque(String::new(), "a body whose shape is not kept", self.digest(schema))),
             }
         }
-        checked.refusals.cold_sort_by(|a, b| a.reason.cmp(&b.reason));
+        checked.refusals.sort_by(|a, b| a.reason.cmp(&b.reason));
         checked.refusals.dedup();
         checked.refusals.truncate(REASONS_MAX);
         checked
@@ -72,7 +72,7 @@ impl Checked {
     pub(super) fn open_beyond(&self, other: &Self) -> Vec<String> {
         let new = self.open.iter().filter(|rule| !other.open.iter().any(|met| rule.follows_from(met)));
         let mut names: Vec<String> = new.map(rule_text).collect();
-        names.cold_sort();
+        names.sort();
         names.dedup();
         names.truncate(REASONS_MAX);
         names

@@ -12,9 +12,9 @@ use actors::{
     overload::Verdict,
 };
 use config::{
-    ApiParameter, AuthMethod, AuthProvider, ColdCollect as _, Expression, Importance, Input, InputForm, InputRead, KeyPart, LimitName,
-    MismatchObserver, MissingKeyPolicy, ParameterPlace, ProviderName, Route, RouteMismatch, RoutingRequest, RoutingTable, SentValue,
-    ServiceConfig, VersionSource,
+    ApiParameter, AuthMethod, AuthProvider, Expression, Importance, Input, InputForm, InputRead, KeyPart, LimitName, MismatchObserver,
+    MissingKeyPolicy, ParameterPlace, ProviderName, Route, RouteMismatch, RoutingRequest, RoutingTable, SentValue, ServiceConfig,
+    VersionSource,
 };
 use data_plane::{
     live::{
@@ -106,7 +106,7 @@ impl<'a> Replayer<'a> {
     pub(super) fn new(snapshot: &'a Snapshot, outdated_providers: &'a [ProviderName], wall: SystemTime) -> Self {
         let insisting = snapshot.limits().filter(|live| live.limit.missing == MissingKeyPolicy::Refuse);
         let cookie = |part: &KeyPart| if let KeyPart::Cookie(name) = part { Some(format!("{name}=-")) } else { None };
-        let cookies: BTreeSet<String> = insisting.flat_map(|live| &live.limit.key).filter_map(cookie).cold_collect();
+        let cookies: BTreeSet<String> = insisting.flat_map(|live| &live.limit.key).filter_map(cookie).collect();
         Self {
             snapshot,
             outdated_providers,

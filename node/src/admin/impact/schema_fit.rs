@@ -3,7 +3,6 @@
 //! A rule that depends on a value stays undecided and is called open. A body that has passed one schema has met all of that schema's open
 //! rules, so another schema can refuse it only for a violation that the shape shows, or for a new open rule.
 
-use config::ColdSort as _;
 use data_plane::{
     bodies::shape::of_json,
     telemetry::request_sample::{FieldHash, Shape},
@@ -89,7 +88,7 @@ impl Fit {
     /// Hashes the result of a schema check, so that two results that accept the same values have the same hash.
     fn digest(&self) -> u64 {
         let mut rules: Vec<_> = self.open.iter().map(|rule| digest_of((rule.part, &rule.keyword, rule.value.to_string()))).collect();
-        rules.cold_sort();
+        rules.sort();
         digest_of(self.faults.is_empty().then_some(rules))
     }
 }

@@ -1,7 +1,7 @@
 //! Names the configuration changes whose effect replaying sampled requests cannot show, because a replay ends before an endpoint is chosen
 //! and called.
 
-use config::{ColdCollect as _, GatewayConfig, Route, ServiceConfig};
+use config::{GatewayConfig, Route, ServiceConfig};
 use std::collections::{BTreeSet, HashMap};
 
 pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<String> {
@@ -61,5 +61,5 @@ fn bodies(route: &Route) -> BTreeSet<String> {
     let of = |route: &Route| serde_json::json!([route.request.body, route.response.body, route.response.max_body]).to_string();
     let own = of(route);
     let inner = route.inner_routes().map(|inner| (&inner.id, of(inner))).filter(|(_, changes)| *changes != own);
-    inner.map(|(id, changes)| format!("{id} {changes}")).chain([own.clone()]).cold_collect()
+    inner.map(|(id, changes)| format!("{id} {changes}")).chain([own.clone()]).collect()
 }

@@ -3,7 +3,7 @@
 
 use api::limits::LimitWorstCase;
 use cluster::member::{ClusterView, MemberLiveness};
-use config::{ColdCollect as _, Limit, LimitScope, PartitionPolicy, Quota, Rate, StrictMode, StrictScope};
+use config::{Limit, LimitScope, PartitionPolicy, Quota, Rate, StrictMode, StrictScope};
 use std::collections::BTreeSet;
 
 /// The number of nodes and regions that count a limit together.
@@ -20,7 +20,7 @@ impl ClusterSize {
     /// not.
     pub(super) fn of(view: &ClusterView) -> Self {
         let there = || view.members.values().filter(|member| member.liveness != MemberLiveness::Left);
-        let regions: BTreeSet<_> = there().map(|member| &member.info.region).cold_collect();
+        let regions: BTreeSet<_> = there().map(|member| &member.info.region).collect();
         Self { nodes: there().count().max(1) as u64, regions: regions.len().max(1) as u64 }
     }
 

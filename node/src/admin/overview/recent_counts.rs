@@ -1,6 +1,5 @@
 //! Computes how much cumulative counters have increased in the last few seconds.
 
-use config::ColdSort as _;
 use std::{
     collections::HashMap,
     time::{Duration, Instant},
@@ -54,7 +53,7 @@ impl<const N: usize> CountWindow<N> {
             (name, earlier.map_or(counts, |earlier| std::array::from_fn(|at| counts[at] - earlier[at])))
         });
         let mut grown: Vec<_> = grown.filter(|(_, counts)| *counts != [0; N]).collect();
-        grown.cold_sort_by_key(|(name, _)| *name);
+        grown.sort_by_key(|(name, _)| *name);
         (now.saturating_duration_since(before.at), grown)
     }
 }

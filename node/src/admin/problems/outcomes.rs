@@ -2,7 +2,6 @@
 
 use crate::{admin::watch::rounded, node::Node};
 use api::outcomes::{SubjectKind, SubjectOutcomes};
-use config::ColdSort as _;
 use data_plane::{
     live::snapshot::Snapshot,
     records::clients::format_date,
@@ -57,7 +56,7 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, last: &mut LastCheck, fou
     let readings = subjects.read(now, current_minute(node));
     let mut troubled = readings.troubled;
     troubled.retain(|it| it.kind != SubjectKind::Service || !EXPLAINING.iter().any(|kind| found.has(*kind, &it.name)));
-    troubled.cold_sort_by_key(|it| Reverse((it.recent.failed + it.failed_in_a_row + it.interruption.unserved, it.recent.refused)));
+    troubled.sort_by_key(|it| Reverse((it.recent.failed + it.failed_in_a_row + it.interruption.unserved, it.recent.refused)));
     for it in troubled.iter_mut().take(SUMMED_MAX) {
         let change = node.telemetry.events.last_change(node.world.wall_time() - Duration::from_secs(it.for_s));
         // Refusals that are only a note have no known beginning.

@@ -3,7 +3,6 @@
 use super::{STREAM, refused};
 use crate::cli::CliError;
 use ::cluster::{Disk, store::BackupLabel};
-use config::ColdSort as _;
 use std::{
     io,
     path::{Path, PathBuf},
@@ -52,7 +51,7 @@ impl BackupDirectory {
 
     fn of(paths: Vec<PathBuf>) -> Self {
         let mut files: Vec<BackupFile> = paths.into_iter().filter_map(BackupFile::of).collect();
-        files.cold_sort_by_key(|file| file.made);
+        files.sort_by_key(|file| file.made);
         Self(files)
     }
 

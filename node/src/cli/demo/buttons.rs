@@ -3,7 +3,6 @@
 use super::{network::DemoNetwork, nodes::REGIONS, spike::SPIKE_ROUTES, traffic::StatusCounts};
 use crate::admin::DemoControl;
 use api::console::{DemoSpikeCounts, DemoState};
-use config::ColdCollect as _;
 use std::{array::from_fn, sync::Arc};
 use tokio::sync::{Mutex, mpsc};
 
@@ -69,9 +68,9 @@ impl DemoControl for DemoButtons {
         DemoState {
             connected: self.network.is_connected(),
             flooded: Arc::strong_count(&self.floods) > 1,
-            admitted: REGIONS.iter().zip(&self.flooded).map(|(region, responses)| (region.to_string(), responses.of(2))).cold_collect(),
+            admitted: REGIONS.iter().zip(&self.flooded).map(|(region, responses)| (region.to_string(), responses.of(2))).collect(),
             spiked: Arc::strong_count(&self.spikes) > 1,
-            shop: SPIKE_ROUTES.iter().zip(&self.spiked).map(|(route, responses)| (route.to_string(), counts(responses))).cold_collect(),
+            shop: SPIKE_ROUTES.iter().zip(&self.spiked).map(|(route, responses)| (route.to_string(), counts(responses))).collect(),
         }
     }
 

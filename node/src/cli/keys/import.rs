@@ -27,7 +27,6 @@ use api::clients::{
     import::{FoundClient, IMPORTED_AT_ONCE, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome, KeyToImport},
     keys::ApiKeyReport,
 };
-use config::ColdCollect as _;
 use http::Method;
 use serde::Serialize;
 use serde_json::json;
@@ -168,7 +167,7 @@ pub(super) fn import(args: &Args, context: &CliContext, terminal: &mut Terminal<
                 missing: missing.len(),
                 dry_run: args.dry_run,
                 held_by: last.and_then(|last| last.held_by),
-                outcomes: OUTCOMES.into_iter().map(|(outcome, _)| counted(outcome)).cold_collect(),
+                outcomes: OUTCOMES.into_iter().map(|(outcome, _)| counted(outcome)).collect(),
             };
             writeln!(terminal.out, "{:#}", json!(summary))?;
         }
@@ -227,7 +226,7 @@ fn reject_problems(name: &str, problems: &[RowProblem], terminal: &mut Terminal<
 
 fn renaming_warning(rows: &[KeyRow]) -> Option<String> {
     let renamed: BTreeSet<_> =
-        rows.iter().filter(|row| row.client != row.name.written).map(|row| (&row.name.written, &row.client)).cold_collect();
+        rows.iter().filter(|row| row.client != row.name.written).map(|row| (&row.name.written, &row.client)).collect();
     let (written, name) = renamed.first()?;
     let others = if renamed.len() > 1 { format!(", and so for {} other clients", renamed.len() - 1) } else { String::new() };
     Some(format!("client `{written}` is called `{name}` here{others}, because names are used in headers and paths"))

@@ -5,7 +5,6 @@ use api::clients::{
     ClientReport, RecordConflict,
     keys::{ApiKeyReport, ApiKeyVerdict},
 };
-use config::ColdCollect as _;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
@@ -64,7 +63,7 @@ pub(super) fn conflicts_text(conflicts: &[RecordConflict]) -> String {
 
 /// Formats the overwritten and the present value of a write conflict on an API key or client, as in `plan "silver" to "gold"`.
 fn difference(RecordConflict { lost, won, .. }: &RecordConflict) -> String {
-    let differ: BTreeSet<&String> = [lost, won].into_iter().filter_map(Value::as_object).flat_map(Map::keys).cold_collect();
+    let differ: BTreeSet<&String> = [lost, won].into_iter().filter_map(Value::as_object).flat_map(Map::keys).collect();
     let shown = |value: &Value| if value.is_null() { "none".to_string() } else { value.to_string() };
     let differ = differ.into_iter().filter(|name| lost[name] != won[name]);
     differ.map(|name| format!("{name} {} to {}", shown(&lost[name]), shown(&won[name]))).collect::<Vec<_>>().join(", ")

@@ -7,7 +7,7 @@ use cluster::{
     World,
     documents::{BlobId, CrashGuard, StartChoice},
 };
-use config::{ColdCollect as _, ConfigOrigin, GatewayConfig};
+use config::{ConfigOrigin, GatewayConfig};
 use data_plane::live::start_error::StartError;
 use std::{
     collections::BTreeSet,
@@ -106,7 +106,7 @@ impl Composer {
 fn after_crashes(guard: &CrashGuard, crashed: &Version, served: Option<&Version>, retry_at: Instant) -> Hold {
     let content = |version: Option<&Version>, name: &str| version.and_then(|version| version.contents.get(name).copied());
     let names: BTreeSet<&Arc<str>> =
-        crashed.contents.names().into_iter().chain(served.into_iter().flat_map(|served| served.contents.names())).cold_collect();
+        crashed.contents.names().into_iter().chain(served.into_iter().flat_map(|served| served.contents.names())).collect();
     let differing = names.into_iter().filter(|name| content(Some(crashed), name) != content(served, name));
     let suspects: Vec<_> = differing.map(|name| (name.clone(), content(Some(crashed), name))).collect();
     let named: Vec<&str> = suspects.iter().take(5).map(|(name, _)| &**name).collect();

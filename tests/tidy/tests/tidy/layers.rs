@@ -69,7 +69,6 @@ const LAYERS: &[(&str, &[&str])] = &[
             "networks",
             "percent",
             "panics",
-            "cold",
         ],
     ),
 ];

@@ -6,7 +6,6 @@ use crate::convert::{
     ledger::Origin,
     toml_text::{Keys, duration, text},
 };
-use config::ColdSort as _;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -99,7 +98,7 @@ impl Converter<'_> {
         };
         let applies = |plugin: &&Entity| is_for(plugin, "route", Some(route)) && is_for(plugin, "service", service);
         let mut all: Vec<&Entity> = self.entities.plugins.iter().filter(applies).collect();
-        all.cold_sort_by_key(|plugin| (plugin.owners.contains_key("route"), plugin.owners.contains_key("service")));
+        all.sort_by_key(|plugin| (plugin.owners.contains_key("route"), plugin.owners.contains_key("service")));
         let mut plugins = Plugins::new();
         let mut of_consumers = BTreeMap::new();
         for entity in all {

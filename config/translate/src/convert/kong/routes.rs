@@ -13,7 +13,6 @@ use crate::convert::{
     secrets::may_be_secret,
     toml_text::{Keys, Table},
 };
-use config::ColdSort as _;
 use serde_json::{Map, json};
 use std::cmp::Reverse;
 
@@ -41,7 +40,7 @@ impl Converter<'_> {
                 self.route(&own, Some(&alternative), &mut ranked);
             }
         }
-        ranked.cold_sort_by_key(|(rank, ..)| Reverse(*rank));
+        ranked.sort_by_key(|(rank, ..)| Reverse(*rank));
         let all_paths: Vec<Paths> = ranked.iter().map(|(_, rule, _)| rule.paths.clone()).collect();
         let mut rules = Vec::new();
         for (index, (_, mut rule, base)) in ranked.into_iter().enumerate() {

@@ -13,7 +13,7 @@ use crate::convert::{
     paths::{Paths, escape},
     secrets::may_be_secret,
 };
-use config::{ANY_CASE, ColdCollect as _, ColdSort as _};
+use config::ANY_CASE;
 use regex::Regex;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -124,7 +124,7 @@ pub(super) fn method_groups(steps: &[&Directive], methods: &[String]) -> Vec<Vec
     let named = conditions.iter().flat_map(|it| &it.args).flat_map(|arg| arg.split(|it: char| !it.is_ascii_alphabetic()));
     let is_further = |word: &&str| word.len() > 2 && !METHODS.contains(word) && !["TRACE", "CONNECT"].contains(word);
     let further: BTreeSet<&str> =
-        named.filter(|word| config::pattern::is_method(word)).chain(methods.iter().map(|it| &**it)).filter(is_further).cold_collect();
+        named.filter(|word| config::pattern::is_method(word)).chain(methods.iter().map(|it| &**it)).filter(is_further).collect();
     let requests = |method: &str| conditions.iter().map(|condition| holds_for(condition, method)).collect::<Vec<_>>();
     // A route for GET also takes HEAD, unless another one names it.
     let is_apart = |method: &&str| requests(method) != requests(OTHER_METHOD) || *method == "HEAD" && requests("HEAD") != requests("GET");
@@ -137,7 +137,7 @@ pub(super) fn method_groups(steps: &[&Directive], methods: &[String]) -> Vec<Vec
         }
     }
     for group in &mut groups {
-        group.cold_sort();
+        group.sort();
     }
     groups.extend(methods.is_empty().then(Vec::new));
     groups
@@ -179,7 +179,7 @@ impl<'a> Converter<'a> {
         };
         let groups = comparison.groups(&text)?;
         if let Some(groups) = groups.clone().filter(|groups| !groups.is_empty()) {
-            requests.variables.set_groups(groups.into_iter().cold_collect());
+            requests.variables.set_groups(groups.into_iter().collect());
         }
         Some(groups.is_some())
     }

@@ -10,7 +10,6 @@ use super::{
     syntax::Directive,
     values::{Variables, variable_name, variables_in},
 };
-use config::ColdSort as _;
 use std::{collections::BTreeSet, rc::Rc};
 
 type Names = BTreeSet<String>;
@@ -58,7 +57,7 @@ impl<'a> Converter<'a> {
                 joined.variables.extend(other.variables);
                 joined.reads_target |= other.reads_target;
             }
-            joined.steps.cold_sort_by_key(|step| step.origin.serial);
+            joined.steps.sort_by_key(|step| step.origin.serial);
             all.push(joined);
         }
         let is_plain = |step: &&Directive| {

@@ -9,7 +9,7 @@ use super::{
     values::{Variables, has_capture},
 };
 use crate::convert::secrets::may_be_secret;
-use config::{ANY_CASE, ColdSort as _, networks};
+use config::{ANY_CASE, networks};
 use serde_json::json;
 use std::cmp::Reverse;
 
@@ -183,7 +183,7 @@ fn geo_in_cel(geo: &Directive) -> Option<String> {
             network => entries.extend(networks::parse([network])?.into_iter().map(|network| (network, entry.arg(0)))),
         }
     }
-    entries.cold_sort_by_key(|(network, _)| Reverse(network.prefix_len()));
+    entries.sort_by_key(|(network, _)| Reverse(network.prefix_len()));
     let choices: String =
         entries.iter().map(|(network, value)| format!("cidr(\"{network}\").containsIP(client_ip) ? {} : ", json!(value))).collect();
     (is_by_caller && choices.len() <= LENGTH_MAX).then(|| format!("({choices}{})", json!(default)))

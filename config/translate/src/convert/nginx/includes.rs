@@ -5,7 +5,7 @@ use super::{
     syntax::{Directive, parse},
 };
 use crate::convert::{CONVERT_SIZE_MAX, ConvertError};
-use config::{ColdSort as _, ConfigSource};
+use config::ConfigSource;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsString,
@@ -128,7 +128,7 @@ impl Reader<'_> {
                 }
             }
         }
-        found.cold_sort_by_key(|path| path.as_os_str().to_owned());
+        found.sort_by_key(|path| path.as_os_str().to_owned());
         Some(found)
     }
 

@@ -16,7 +16,6 @@ use crate::convert::{
     overlap::Common,
     paths::{Paths, encode},
 };
-use config::{ColdCollect as _, ColdSort as _};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -106,7 +105,7 @@ impl<'a> Converter<'a> {
         }
         all_expressions.extend(expressions.iter().cloned());
 
-        let mut written: BTreeSet<String> = own.iter().map(|it| it.paths.start().to_string()).cold_collect();
+        let mut written: BTreeSet<String> = own.iter().map(|it| it.paths.start().to_string()).collect();
         let mut ranked = Vec::new();
         for location in own.iter().filter(|it| it.pass().is_some()) {
             let is_within = |bare: &&str| !bare.is_empty() && bare.starts_with(outer.paths.start());
@@ -120,7 +119,7 @@ impl<'a> Converter<'a> {
         // Expressions can stand once before most prefixes. They are repeated for those within a prefix that comes before them.
         let is_strong = |it: &Location<'a>| it.modifier == Modifier::BeforeExpressions || it.scope.own().one("location").is_some();
         let strong: Vec<String> = own.iter().filter(|it| is_strong(it)).map(|it| it.paths.start().into()).collect();
-        own.cold_sort_by_key(|it| Reverse(it.paths.start().len()));
+        own.sort_by_key(|it| Reverse(it.paths.start().len()));
         for location in own.extract_if(.., |it| strong.iter().any(|start| it.paths.start().starts_with(start))).collect::<Vec<_>>() {
             let tried = if location.modifier == Modifier::BeforeExpressions { expressions } else { &all_expressions };
             if ranked.len() <= RULES_MAX {

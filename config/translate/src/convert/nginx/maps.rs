@@ -8,7 +8,6 @@ use super::{
     syntax::Directive,
     values::{self, Variables, only_variable},
 };
-use config::ColdCollect as _;
 
 /// The maximum depth to which one `map` is followed into another.
 pub(super) const DEPTH_MAX: usize = 4;
@@ -68,7 +67,7 @@ impl<'a> Converter<'a> {
                 // nginx tries no expression on an empty text.
                 for (key, own) in keys.iter().filter(|(key, _)| !text.is_empty() || !matches!(key, Comparison::Matches(..))) {
                     if let Some(groups) = key.groups(&text)? {
-                        variables.set_groups(groups.into_iter().cold_collect());
+                        variables.set_groups(groups.into_iter().collect());
                         value = own;
                         break;
                     }

@@ -5,7 +5,6 @@ use super::{
     syntax::Directive,
 };
 use crate::convert::ledger::Ledger;
-use config::ColdSort as _;
 use std::{collections::BTreeMap, rc::Rc};
 
 /// The directives of one nginx block that have to be converted.
@@ -88,7 +87,7 @@ impl<'a> Scope<'a> {
     pub(super) fn all(&self, names: &[&str]) -> Vec<&'a Directive> {
         let of = |block: &Rc<Block<'a>>| names.iter().flat_map(|name| block.all(name)).copied().collect::<Vec<_>>();
         let mut found = self.0.iter().rev().map(of).find(|found| !found.is_empty()).unwrap_or_default();
-        found.cold_sort_by_key(|directive| directive.origin.serial);
+        found.sort_by_key(|directive| directive.origin.serial);
         found
     }
 

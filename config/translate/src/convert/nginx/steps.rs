@@ -15,7 +15,6 @@ use crate::convert::{
     paths::Paths,
     toml_text::{Keys, Table, one_or_many},
 };
-use config::ColdSort as _;
 use serde_json::json;
 use std::{collections::BTreeMap, rc::Rc};
 
@@ -41,7 +40,7 @@ fn refusal(condition: &Directive) -> Option<&Directive> {
 fn steps_of<'a>(block: &Block<'a>) -> Vec<&'a Directive> {
     let mut steps: Vec<_> = block.in_order.iter().copied().filter(|step| STEPS.contains(&step.name())).collect();
     // nginx chooses this block before it runs the others.
-    steps.cold_sort_by_key(|step| step.name() != "limit_except");
+    steps.sort_by_key(|step| step.name() != "limit_except");
     steps
 }
 

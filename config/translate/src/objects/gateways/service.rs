@@ -12,7 +12,7 @@ use crate::objects::{
     },
     stable_hash, text, texts,
 };
-use config::{ColdSort as _, GatewayApiSettings};
+use config::GatewayApiSettings;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -78,7 +78,7 @@ pub(super) struct ServiceState {
 impl<'a> GatewayServices<'a> {
     pub(super) fn new(settings: &'a GatewayApiSettings, history: &mut PortHistory, store: &ObjectStore) -> Self {
         let mut all: Vec<_> = store.gateway_services().filter(|service| service.key.namespace == settings.service_namespace).collect();
-        all.cold_sort_by_key(|service| service.age());
+        all.sort_by_key(|service| service.age());
         let mut unused = BTreeMap::new();
         let mut owners = BTreeMap::new();
         for (key, service) in all.iter().filter_map(|it| Some((&it.key, it.read::<Service>().ok()?))) {
@@ -130,7 +130,7 @@ impl<'a> GatewayServices<'a> {
         }
         if may_have_more {
             ports.extend(state.targets.keys());
-            ports.cold_sort();
+            ports.sort();
             ports.dedup();
         }
         let mut wanted = Vec::new();

@@ -12,7 +12,7 @@ use crate::objects::{
     owners::{Claim, ClaimKind, HostOwners, OwnerRecord},
     specs::ingress::{Ingress, PathType},
 };
-use config::{ColdSort as _, GatewayConfig, HostPattern, IngressSettings, ListenerName, ObjectSettings};
+use config::{GatewayConfig, HostPattern, IngressSettings, ListenerName, ObjectSettings};
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
@@ -102,7 +102,7 @@ impl IngressHosts {
         let Some(own) = &settings.ingress else { return };
         let earlier = std::mem::take(self);
         let mut bodies: Vec<_> = store.all(ObjectKind::Ingress, "").collect();
-        bodies.cold_sort_by_key(|body| body.age());
+        bodies.sort_by_key(|body| body.age());
         let summary = |body: &Arc<Body>| match earlier.summaries.get(&body.key) {
             Some((known, summary)) if Arc::ptr_eq(known, body) => Arc::clone(summary),
             _ => Arc::new(Summary::of(&body.read().unwrap_or_default(), own)),

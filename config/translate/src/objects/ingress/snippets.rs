@@ -15,7 +15,6 @@ use crate::{
         table::{Entry, Origin, Table},
     },
 };
-use config::ColdSort as _;
 use serde_json::Value;
 use std::{cmp::Reverse, collections::HashSet, sync::Arc};
 
@@ -127,7 +126,7 @@ impl ConvertedHost {
             all.extend(own.filter(|(_, path)| !path.is_challenge()).map(|(position, path)| (key, ingress, position, path)));
         }
         // Of two with one location the older counts, and nginx tries the longest expression first.
-        all.cold_sort_by_key(|(.., path)| (path.kind == PathType::Fallback, Reverse(path.path.len())));
+        all.sort_by_key(|(.., path)| (path.kind == PathType::Fallback, Reverse(path.path.len())));
         let mut seen = HashSet::new();
         let mut server = IngressServer { snippets: inputs.snippets.of(&inputs.first.namespace), locations: Vec::new() };
         let mut paths = Vec::new();

@@ -5,8 +5,8 @@ use super::LiveProvider;
 use crate::live::auth::{LiveAuthMethod, LiveLogin};
 use actors::credentials::session::Session;
 use config::{
-    AccessLogFormat, ClaimUse, ColdCollect as _, GatewayConfig, HostPattern, LOGIN_COOKIE_PREFIX, ListenerName, LogPart, MAIN_DOCUMENT,
-    RoutingRequest, RoutingTable,
+    AccessLogFormat, ClaimUse, GatewayConfig, HostPattern, LOGIN_COOKIE_PREFIX, ListenerName, LogPart, MAIN_DOCUMENT, RoutingRequest,
+    RoutingTable,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -51,7 +51,7 @@ impl LiveLogins {
             .into_iter()
             .flat_map(|template| &template.parts)
             .filter_map(|it| if let LogPart::Claim(it) = it { Some(it) } else { None });
-        let logged: BTreeSet<_> = log.claims.iter().chain(in_format).map(|name| (Box::from(&**name), None)).cold_collect();
+        let logged: BTreeSet<_> = log.claims.iter().chain(in_format).map(|name| (Box::from(&**name), None)).collect();
         let mut all = BTreeMap::<Arc<str>, _>::new();
         for provider in providers {
             if let LiveAuthMethod::Login(login) = &provider.method {
@@ -93,7 +93,7 @@ impl UsedLogin {
         let here: Vec<_> = self.places.iter().filter(|(place, _)| place.host.covers(host)).collect();
         let closest = here.iter().map(|(place, _)| place.host.specificity()).max();
         let of_host = here.iter().filter(|(place, _)| Some(place.host.specificity()) == closest);
-        let teams_of_host: BTreeSet<_> = of_host.map(|(place, _)| place.team.as_deref()).chain([None]).cold_collect();
+        let teams_of_host: BTreeSet<_> = of_host.map(|(place, _)| place.team.as_deref()).chain([None]).collect();
         let needing = self.team(document);
 
         let mut sizes = [(); 3].map(|()| uses(&self.logged).collect::<Vec<_>>());
@@ -107,7 +107,7 @@ impl UsedLogin {
                 }
             }
         }
-        sizes.map(|all| all.into_iter().cold_collect::<BTreeSet<_>>().into_iter().collect())
+        sizes.map(|all| all.into_iter().collect::<BTreeSet<_>>().into_iter().collect())
     }
 
     /// Decides whether this login provider answers a request for one of its own paths, such as its callback. That requires a route on the

@@ -12,8 +12,8 @@ use crate::{
 };
 use actors::limiter::LimitPolicy;
 use config::{
-    AuthRule, BalancePolicy, ColdSort as _, CostSource, DirectResponse, Fallback, KeyPart, LimitMode, LinkRewrite, RedirectAction,
-    ReportedCost, Route, RouteAction, RouteId,
+    AuthRule, BalancePolicy, CostSource, DirectResponse, Fallback, KeyPart, LimitMode, LinkRewrite, RedirectAction, ReportedCost, Route,
+    RouteAction, RouteId,
 };
 use http::HeaderValue;
 use std::{
@@ -319,7 +319,7 @@ impl LiveRoute {
         let mut own: Vec<_> = providers.iter().filter(|live| route.has_provider(&live.provider.name)).cloned().collect();
         if route.auth_rule == AuthRule::All {
             let written_at = |live: &LiveProvider| route.providers.iter().position(|provider| provider.name == live.provider.name);
-            own.cold_sort_by_key(|live| (matches!(live.method, LiveAuthMethod::External(_)), written_at(live)));
+            own.sort_by_key(|live| (matches!(live.method, LiveAuthMethod::External(_)), written_at(live)));
         }
         let bodies = LiveBodies::prepare(route, shared.metrics).map(Arc::new);
         let reads_responses = !route.processors().is_empty() || bodies.as_ref().is_some_and(|bodies| bodies.tag_suffix.is_some());

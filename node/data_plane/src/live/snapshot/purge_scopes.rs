@@ -2,7 +2,7 @@
 //! document's last author has access to only some documents. Routes from Kubernetes objects are confined to their namespace.
 
 use arc_swap::ArcSwap;
-use config::{ColdCollect as _, GatewayConfig, is_within_confinement};
+use config::{GatewayConfig, is_within_confinement};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -29,11 +29,11 @@ impl PurgeScopes {
             .take_while(|_| uses_cache)
             .filter(|route| route.has_cache())
             .filter_map(|route| route.place.document())
-            .cold_collect::<BTreeSet<_>>();
+            .collect::<BTreeSet<_>>();
         Self {
             confinements: previous.map(|previous| previous.confinements.clone()).unwrap_or_default(),
             has_objects: gateway.objects.is_some(),
-            with_cache: with_cache.into_iter().map(Arc::from).cold_collect(),
+            with_cache: with_cache.into_iter().map(Arc::from).collect(),
         }
     }
 

@@ -14,7 +14,7 @@ use actors::{
     service::{EndpointVerdict, REST_AFTER, ServiceCommand},
 };
 use cluster::{lock, offload};
-use config::{ColdCollect as _, ColdSort as _, ServiceName};
+use config::ServiceName;
 use std::{
     collections::BTreeSet,
     sync::Arc,
@@ -168,7 +168,7 @@ impl Supervision {
     ) {
         let (mut kept, ids) = current.map(|live| (live.endpoints.load().upstreams.clone(), self.actors_of(live))).unwrap_or_default();
         kept.extend(actors.iter().flat_map(|actors| actors.pools.values()).map(|pool| pool.upstream().clone()));
-        let kept: BTreeSet<_> = kept.iter().map(Arc::as_ptr).cold_collect();
+        let kept: BTreeSet<_> = kept.iter().map(Arc::as_ptr).collect();
         // The first connection may have come just now.
         for upstream in before.endpoints.load().upstreams.iter().filter(|upstream| !kept.contains(&Arc::as_ptr(upstream))) {
             drain_detached(upstream.clone(), now, self.environment.world.clone());
@@ -198,11 +198,11 @@ impl Supervision {
     /// Returns the status of all actors, including resting ones. Parents come before their children, siblings are sorted by name.
     pub fn statuses(&self) -> Vec<ActorStatus> {
         let mut all = self.tree().statuses();
-        let present: BTreeSet<ActorPath> = all.iter().map(|status| status.id.clone()).cold_collect();
+        let present: BTreeSet<ActorPath> = all.iter().map(|status| status.id.clone()).collect();
         let snapshot = self.snapshot.load_full();
         let resting = snapshot.services.iter().flat_map(|live| self.actors_of(live)).filter(|(id, ..)| !present.contains(id));
         all.extend(resting.map(|(id, kind, bound)| ActorSlot::resting_status(id, kind, bound)));
-        all.cold_sort_by(|a, b| a.id.cmp(&b.id));
+        all.sort_by(|a, b| a.id.cmp(&b.id));
         all
     }
 

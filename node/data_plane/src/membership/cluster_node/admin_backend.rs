@@ -13,7 +13,7 @@ use cluster::{
     topology,
     visibility::{Visibility, VisibilityMatrix},
 };
-use config::{ColdCollect as _, SeedAddress};
+use config::SeedAddress;
 use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
 use std::{
@@ -34,15 +34,14 @@ type Sightings = BTreeMap<String, String>;
 impl ClusterBackend for ClusterNode {
     fn members(&self, now: Instant) -> Vec<ClusterMember> {
         let view = self.operator_view();
-        let links: BTreeMap<Arc<str>, LinkStatus> =
-            self.peers.links().into_iter().map(|link| (link.peer.node.clone(), link)).cold_collect();
+        let links: BTreeMap<Arc<str>, LinkStatus> = self.peers.links().into_iter().map(|link| (link.peer.node.clone(), link)).collect();
         let ours = view.members.get(&view.me).map(|me| me.info.configuration.clone());
         view.members.values().map(|member| cluster_member(&view, member, links.get(&member.name), ours.as_deref(), now)).collect()
     }
 
     fn visible_members(&self, _now: Instant) -> SeenMembers {
         let view = self.operator_view();
-        let generations = view.alive().map(|member| (member.name.to_string(), member.generation)).cold_collect();
+        let generations = view.alive().map(|member| (member.name.to_string(), member.generation)).collect();
         SeenMembers { by: view.me.to_string(), sees: own_sightings(&view), generations }
     }
 
@@ -137,7 +136,7 @@ fn member_link(link: &LinkStatus) -> MemberLink {
 /// The members that this node sees, as `alive` or `gone`. Members that have left are omitted.
 fn own_sightings(view: &ClusterView) -> Sightings {
     let others = view.members.values().filter(|member| member.liveness != MemberLiveness::Left);
-    others.map(|member| (member.name.to_string(), if member.is_alive() { "alive" } else { "gone" }.to_string())).cold_collect()
+    others.map(|member| (member.name.to_string(), if member.is_alive() { "alive" } else { "gone" }.to_string())).collect()
 }
 
 /// Parses a member's response from [`SEES_PATH`]. `None` if it is malformed or empty, since a member sees at least itself.
@@ -267,7 +266,7 @@ fn member_views(view: &ClusterView, mut views: BTreeMap<Arc<str>, Result<Sightin
         let gossiped = || {
             let cells = matrix.rows.get(*by)?.as_ref()?;
             let named = matrix.names.iter().zip(cells);
-            let sees: Sightings = named.map(|(name, cell)| (name.to_string(), visibility_name(*cell).to_string())).cold_collect();
+            let sees: Sightings = named.map(|(name, cell)| (name.to_string(), visibility_name(*cell).to_string())).collect();
             Some(sees)
         };
         let (sees, source, why) = match views.remove(*by) {
@@ -289,7 +288,7 @@ fn member_views(view: &ClusterView, mut views: BTreeMap<Arc<str>, Result<Sightin
         members: names.iter().map(ToString::to_string).collect(),
         views: rows,
         disagree,
-        regions: view.regions.iter().map(|(name, region)| (name.to_string(), region_report(region))).cold_collect(),
+        regions: view.regions.iter().map(|(name, region)| (name.to_string(), region_report(region))).collect(),
     }
 }
 
@@ -299,6 +298,6 @@ fn region_report(region: &RegionView) -> RegionReport {
         reachable: region.reachable,
         representatives: region.representatives.iter().map(ToString::to_string).collect(),
         sees: region.reachable_regions.iter().map(ToString::to_string).collect(),
-        health: health.map(|(service, it)| (service.to_string(), RegionEndpoints { usable: it.usable, total: it.total })).cold_collect(),
+        health: health.map(|(service, it)| (service.to_string(), RegionEndpoints { usable: it.usable, total: it.total })).collect(),
     }
 }

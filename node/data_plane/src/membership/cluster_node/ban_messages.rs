@@ -8,7 +8,6 @@ use cluster::{
     member::MemberLiveness,
     peers::{Frame, PeerInfo},
 };
-use config::ColdCollect as _;
 use std::{collections::BTreeSet, net::IpAddr};
 
 impl ClusterNode {
@@ -55,6 +54,6 @@ impl ClusterNode {
     pub(crate) fn member_addresses(&self) -> BTreeSet<IpAddr> {
         let view = self.gossip.view();
         let members = view.members.values().filter(|member| member.liveness != MemberLiveness::Left);
-        members.map(|member| member.info.address.ip().to_canonical()).cold_collect()
+        members.map(|member| member.info.address.ip().to_canonical()).collect()
     }
 }

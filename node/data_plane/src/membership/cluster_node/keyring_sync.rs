@@ -13,7 +13,6 @@ use cluster::{
     peers::{AskReply, AskRequest, PROTOCOL_TWO_WAY, PeerCallError, Reason},
     store::NodeRole,
 };
-use config::ColdCollect as _;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -48,7 +47,7 @@ enum Partner {
 
 impl ClusterNode {
     pub(super) fn own_role(&self) -> Option<NodeRole> {
-        let signs = self.authorities().iter().map(|authority| (authority.region.clone(), authority_id(authority))).cold_collect();
+        let signs = self.authorities().iter().map(|authority| (authority.region.clone(), authority_id(authority))).collect();
         Some(NodeRole { certificate: self.tls()?.certificate(), signs, signed: BTreeMap::new() })
     }
 
@@ -61,13 +60,13 @@ impl ClusterNode {
                 told.clear();
             }
             let links = self.peers.links().into_iter().filter(|link| link.peer.protocol >= PROTOCOL_TWO_WAY);
-            let linked: BTreeSet<_> = links.map(|link| (link.peer.node.clone(), link.peer.generation)).cold_collect();
+            let linked: BTreeSet<_> = links.map(|link| (link.peer.node.clone(), link.peer.generation)).collect();
             told.retain(|peer| linked.contains(peer));
             let mut partners: Vec<_> =
                 linked.difference(&told).map(|(name, generation)| Partner::Linked(name.clone(), *generation)).collect();
 
             let refused = self.peers.failed_links().into_iter().filter(|link| link.refused == Some(Reason::Secrets));
-            let before = std::mem::replace(&mut attempts, refused.map(|link| (link.address, link.attempts)).cold_collect());
+            let before = std::mem::replace(&mut attempts, refused.map(|link| (link.address, link.attempts)).collect());
             partners.extend(attempts.iter().filter(|(at, count)| before.get(at) != Some(count)).map(|(at, _)| Partner::At(*at)));
 
             let results = join_all(partners.iter().map(|partner| self.exchange_keyrings(partner))).await;

@@ -8,7 +8,6 @@ use cluster::{
     member::Member,
     peers::{Frame, PeerInfo},
 };
-use config::ColdSort as _;
 use std::sync::Arc;
 
 impl ClusterNode {
@@ -19,7 +18,7 @@ impl ClusterNode {
         let view = self.gossip.view();
         let is_heard = |member: &&Member| member.name == view.me || member.is_alive() && self.peers.is_peer_alive(&member.name);
         let mut heard: Vec<_> = view.of_region(&view.region).filter(is_heard).collect();
-        heard.cold_sort_by_key(|member| (member.generation, &member.name));
+        heard.sort_by_key(|member| (member.generation, &member.name));
         heard.into_iter().map(|member| member.name.clone()).collect()
     }
 

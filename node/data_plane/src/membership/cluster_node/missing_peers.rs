@@ -14,7 +14,6 @@ use cluster::{
     remembered_peers::RememberedPeers,
     store::KnownPeer,
 };
-use config::ColdCollect as _;
 use std::{
     collections::BTreeSet,
     sync::{Arc, MutexGuard},
@@ -45,7 +44,7 @@ impl ClusterNode {
         let view = self.gossip.view();
         let remembered = self.remembered_peers(&view);
         let regions: BTreeSet<_> =
-            remembered.missing().map(|peer| &peer.region).filter(|region| !view.regions.contains_key(*region)).cold_collect();
+            remembered.missing().map(|peer| &peer.region).filter(|region| !view.regions.contains_key(*region)).collect();
         let in_region = remembered.missing().filter(|peer| peer.region == view.region && !peer.is_presumed_dead).count();
         MissedNodes { in_region, regions: regions.len() }
     }

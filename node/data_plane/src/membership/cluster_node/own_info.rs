@@ -7,7 +7,7 @@ use cluster::{
     health::ServiceHealth,
     member::{MemberInfo, MemberState},
 };
-use config::{ColdCollect as _, Locality};
+use config::Locality;
 use std::{collections::BTreeMap, sync::Arc};
 
 impl ClusterNode {
@@ -46,7 +46,7 @@ impl ClusterNode {
             })
             // A region reports only its own endpoints.
             .filter(|(_, summary): &(Arc<str>, ServiceHealth)| summary.total > 0)
-            .cold_collect::<BTreeMap<_, _>>();
+            .collect::<BTreeMap<_, _>>();
         // In steps of ten percent, because each change is sent to all members.
         let share = environment.connections.total() * 10 / snapshot.gateway.node.max_connections.max(1);
         let load = u8::try_from(share.min(10) * 10).unwrap_or(100);

@@ -24,7 +24,6 @@ use cluster::{
     replica::OldRevocation,
     topology::next_hops,
 };
-use config::{ColdCollect as _, ColdSort as _};
 use std::{
     collections::BTreeSet,
     net::SocketAddr,
@@ -186,7 +185,7 @@ impl ClusterNode {
     }
 
     pub(super) fn linked_peers(&self) -> BTreeSet<Arc<str>> {
-        self.peers.links().into_iter().map(|link| link.peer.node.clone()).cold_collect()
+        self.peers.links().into_iter().map(|link| link.peer.node.clone()).collect()
     }
 
     /// Answers a peer's request for an API path if it is addressed to this node, and otherwise forwards it towards the addressed member.
@@ -316,7 +315,7 @@ impl ClusterNode {
         let view = self.gossip.view();
         let mut candidates: Vec<Arc<str>> = self.linked_peers().into_iter().filter(|name| Some(name) != from.as_ref()).collect();
         let in_other_region = |name: &Arc<str>| view.members.get(name).is_none_or(|member| *member.info.region != *request.region);
-        candidates.cold_sort_by_key(|name| (in_other_region(name), name.clone()));
+        candidates.sort_by_key(|name| (in_other_region(name), name.clone()));
         let mut last = refusal(Reason::Unable, format!("no reachable member can sign for the region {}", request.region));
         for name in candidates.into_iter().take(SIGNERS_ASKED_MAX) {
             let passed = EnrolRequest { hops_left: request.hops_left - 1, ..request.clone() };

@@ -27,7 +27,6 @@ use cluster::{
     peers::{BATCH_MAX, Frame, PROTOCOL_TWO_WAY, PeerInfo},
     replica::{Record, batches, hour_of},
 };
-use config::ColdCollect as _;
 use differing_peers::{DifferingPeers, UNDER_WAY};
 use serde_json::{Value, json};
 use std::{
@@ -253,7 +252,7 @@ impl ClusterNode {
         let held = self.environment().map(|environment| environment.records.root());
         let differing = self.record_sync.differing();
         json!({
-            "lacking": differing.lacking(self.world.now()).cold_collect::<BTreeMap<_, _>>(),
+            "lacking": differing.lacking(self.world.now()).collect::<BTreeMap<_, _>>(),
             "root": held.map(|root| format!("{root:032x}")),
             "parcels": self.record_sync.waiting().len(),
             "refused": self.record_sync.refused.load(Relaxed),

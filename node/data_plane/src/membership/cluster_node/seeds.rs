@@ -2,7 +2,7 @@
 
 use super::{ClusterNode, background_tasks::PUBLISH_INTERVAL};
 use cluster::{gossip::Membership, lock, resolve};
-use config::{ColdCollect as _, SeedAddress};
+use config::SeedAddress;
 use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
 
 /// The interval of the search for unknown cluster nodes while this node is connected to no peer.
@@ -30,7 +30,7 @@ impl ClusterNode {
         loop {
             let seeds = self.seed_addresses().await;
             let view = self.gossip.view();
-            let known: BTreeSet<SocketAddr> = view.alive().map(|member| member.info.address).cold_collect();
+            let known: BTreeSet<SocketAddr> = view.alive().map(|member| member.info.address).collect();
             let unknown: Vec<SocketAddr> = seeds.into_iter().filter(|seed| !known.contains(seed)).take(SEEDS_MAX).collect();
             // Without a certificate every attempt fails, and delays the first one that could succeed.
             if self.has_joined() {

@@ -4,7 +4,6 @@ use super::{ClusterNode, peer_handler::HOPS};
 use crate::usage::{AskFailure, UsageMember, UsagePeers};
 use bytes::Bytes;
 use cluster::{BoxFuture, gossip::Membership as _, member::MemberState, peers::AskRequest};
-use config::ColdCollect as _;
 use std::{collections::BTreeMap, sync::Arc};
 
 pub(super) const PAGE_PATH: &str = "/usage";
@@ -22,7 +21,7 @@ impl UsagePeers for ClusterNode {
     }
 
     fn linked(&self) -> BTreeMap<Arc<str>, u64> {
-        self.peers.links().into_iter().map(|link| (link.peer.node.clone(), link.peer.generation)).cold_collect()
+        self.peers.links().into_iter().map(|link| (link.peer.node.clone(), link.peer.generation)).collect()
     }
 
     fn gone(&self) -> Vec<(Arc<str>, String)> {

@@ -7,7 +7,6 @@ use super::{
 };
 use crate::{live::supervision, outbound::upstream::UnhealthyRegions};
 use cluster::{gossip::Membership, health, member::ClusterView, peers::DialTarget, topology};
-use config::ColdCollect as _;
 use std::{collections::BTreeSet, sync::Arc};
 
 impl ClusterNode {
@@ -48,7 +47,7 @@ impl ClusterNode {
             }
         }
         let differ = |service: &&Arc<str>| before.get(*service) != all_unhealthy.get(*service);
-        let changed: BTreeSet<Arc<str>> = before.keys().chain(all_unhealthy.keys()).filter(differ).cloned().cold_collect();
+        let changed: BTreeSet<Arc<str>> = before.keys().chain(all_unhealthy.keys()).filter(differ).cloned().collect();
         if !changed.is_empty() {
             environment.outbound.upstreams.unhealthy_regions.store(Arc::new(all_unhealthy));
             supervision::log_unsupervised(&supervision.reorder(&changed));

@@ -16,7 +16,7 @@ use actors::credentials::{
 };
 use api::clients::keys::{ApiKeyReport, CreatedApiKey};
 use aws_lc_rs::digest;
-use config::{ACCOUNT_NAME_CLAIMS, AccountPolicy, ColdSort as _, TokenIssuer, entra_tenant};
+use config::{ACCOUNT_NAME_CLAIMS, AccountPolicy, TokenIssuer, entra_tenant};
 use std::sync::Arc;
 
 /// The most keys that one account gets within a day, because the record of a revoked key is kept for long.
@@ -92,7 +92,7 @@ impl Account {
         let own = own.filter(|key| key.purpose == ApiKeyPurpose::Caller && Arc::ptr_eq(&key.client, &client));
         let mut keys: Vec<_> =
             own.filter_map(|key| Some((key.clone(), key_report(records, &find_key(records, key.id.as_str(), false)?)?))).collect();
-        keys.cold_sort_by(|(_, one), (_, other)| (&other.made, &other.id).cmp(&(&one.made, &one.id)));
+        keys.sort_by(|(_, one), (_, other)| (&other.made, &other.id).cmp(&(&one.made, &one.id)));
         Ok(keys)
     }
 

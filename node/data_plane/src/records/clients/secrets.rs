@@ -10,7 +10,6 @@ use actors::credentials::record_content::{
 };
 use api::clients::keys::{ApiKeyChange, CreatedApiKey, ReplacedApiKey};
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
-use config::ColdSort as _;
 use std::{sync::Arc, time::Duration};
 
 /// The label that a client secret has in its text where an API key names its environment (`ENV`). API keys may have this label too, so the
@@ -73,7 +72,7 @@ fn secrets_of(records: &ReplicatedRecords, owner: RecordId) -> Vec<(Record, ApiK
         let keys = replica.iter().filter(|record| record.kind == RecordKind::API_KEY && record.end.is_none());
         keys.filter_map(|record| Some((proof_of(&record).filter(|proof| *proof.owner == *owner)?.made, record))).collect()
     });
-    found.cold_sort_by_key(|(made, record)| (*made, record.id));
+    found.sort_by_key(|(made, record)| (*made, record.id));
     let terms = |record: &Record| from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
     found.into_iter().map(|(_, record)| (terms(&record), record)).map(|(terms, record)| (record, terms)).collect()
 }

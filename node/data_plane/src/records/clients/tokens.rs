@@ -11,7 +11,7 @@ use actors::credentials::{
 };
 use api::clients::keys::{ApiKeyChange, ApiKeyReport, ChangedApiKey, CreatedApiKey};
 use cluster::replica::{Record, RecordId, RecordKind};
-use config::{AdminRole, ColdSort as _};
+use config::AdminRole;
 use std::sync::Arc;
 
 /// The scope prefix of an operator token that may change only some configuration documents. Instead of the scope `config-admin`, the token
@@ -74,7 +74,7 @@ pub fn tokens(records: &ReplicatedRecords) -> Vec<ApiKeyReport> {
     let is_listed = |record: &Record| is_operators(record) && !sessions::is_over(record, records.wall());
     let all: Vec<Record> = records.with_replica(|replica| replica.iter().filter(is_listed).collect());
     let mut tokens: Vec<ApiKeyReport> = all.iter().filter_map(|record| key_report(records, record)).collect();
-    tokens.cold_sort_by(|a, b| (&a.client, &a.made).cmp(&(&b.client, &b.made)));
+    tokens.sort_by(|a, b| (&a.client, &a.made).cmp(&(&b.client, &b.made)));
     tokens
 }
 

@@ -6,7 +6,6 @@
 use super::row::{KeyRow, hex};
 use api::clients::import::ClientState;
 use aws_lc_rs::digest;
-use config::ColdCollect as _;
 use std::collections::BTreeMap;
 
 /// The longest name of a client, and the longest note, in characters.
@@ -86,7 +85,7 @@ pub(super) fn assign(rows: &mut [KeyRow], known: &[KnownClient]) -> bool {
     let owner = |(client, (known, claims)): (&&str, &(&KnownClient, BTreeMap<&str, Claim<'_>>))| {
         Some((client.to_string(), owner(client, known, claims)?.hashed.clone()))
     };
-    let owners: BTreeMap<String, String> = wanted.iter().filter_map(owner).cold_collect();
+    let owners: BTreeMap<String, String> = wanted.iter().filter_map(owner).collect();
     let mut has_changed = false;
     for row in rows.iter_mut().filter(|row| owners.get(&row.client) != Some(&row.name.hashed)) {
         has_changed |= row.client != row.name.hashed;

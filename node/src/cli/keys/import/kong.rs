@@ -16,7 +16,6 @@ use super::{
     key_file::KeyFile,
     row::{Cell, Column, KeyRow, RowProblem},
 };
-use config::ColdCollect as _;
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -72,7 +71,7 @@ pub(super) fn read(documents: &[Value], written: Duration) -> Result<KeyFile, St
             export.add_declared(document);
             continue;
         };
-        for kind in data.iter().filter_map(|item| export.add(item)).cold_collect::<BTreeSet<_>>() {
+        for kind in data.iter().filter_map(|item| export.add(item)).collect::<BTreeSet<_>>() {
             *pages.entry(kind).or_default() |= document["next"].is_null();
         }
     }
@@ -157,7 +156,7 @@ impl<'a> Export<'a> {
     /// The groups that a consumer has for the plugin `acl`.
     fn groups_of(&self, owner: &'a Value) -> BTreeSet<&'a str> {
         let listed = ["id", "username"].iter().filter_map(|name| self.groups.get(owner[*name].as_str()?)).flatten().copied();
-        listed.chain(list(owner, "acls").filter_map(|acl| acl["group"].as_str())).cold_collect()
+        listed.chain(list(owner, "acls").filter_map(|acl| acl["group"].as_str())).collect()
     }
 }
 

@@ -5,7 +5,6 @@ use super::{
     key_file::KeyFile,
     row::{Cell, Column, KeyRow, RowProblem},
 };
-use config::ColdCollect as _;
 use std::collections::BTreeSet;
 
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
@@ -83,7 +82,7 @@ fn rows(text: &str, separator: u8) -> impl Iterator<Item = NumberedRow> {
 /// has to look incomplete.
 pub(super) fn find_cut(rows: &[KeyRow], number: u64, is_short: bool) -> Option<String> {
     let (last, others) = rows.split_last()?;
-    let lengths: BTreeSet<Option<usize>> = others.iter().map(|row| row.length).cold_collect();
+    let lengths: BTreeSet<Option<usize>> = others.iter().map(|row| row.length).collect();
     let is_shorter = others.len() > 1 && lengths.len() == 1 && lengths.first().is_some_and(|usual| last.length < *usual);
     (is_short || is_shorter).then(|| format!("its last row, row {number}, is not complete"))
 }

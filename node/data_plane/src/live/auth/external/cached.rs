@@ -7,7 +7,7 @@ use actors::credentials::{
     token_verifier::introspection::{time_left, unverified_claims},
 };
 use aws_lc_rs::digest::{Context, Digest, SHA256};
-use config::{ColdSort as _, ExternalAuthPolicy, ExternalAuthProtocol};
+use config::{ExternalAuthPolicy, ExternalAuthProtocol};
 use http::header;
 use serde_json::json;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(super) fn key(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) 
         }
     };
     told.retain(|(name, _)| !IDS.contains(&name.as_str()) && !name.starts_with("x-b3-"));
-    told.cold_sort_by(|one, other| one.0.cmp(&other.0));
+    told.sort_by(|one, other| one.0.cmp(&other.0));
     let mut hash = Context::new(&SHA256);
     for part in told.iter().flat_map(|(name, value)| [name.as_bytes(), value]) {
         hash.update(&part.len().to_le_bytes());

@@ -9,7 +9,6 @@ use cluster::{
     replica::{BRANCHES, RecordId},
     transfer_pace::TransferPace,
 };
-use config::ColdCollect as _;
 use std::{collections::BTreeSet, fmt::Write as _, sync::Arc};
 
 /// The largest reply to a peer that lists the versions of replicated records, in bytes.
@@ -37,7 +36,7 @@ fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {
         }),
         "versions" => records.with_replica(|replica| {
             let mut into = BytesMut::new();
-            let leaves: BTreeSet<u16> = leaves().cold_collect();
+            let leaves: BTreeSet<u16> = leaves().collect();
             for (id, version) in leaves.into_iter().flat_map(|leaf| replica.versions(leaf)).take(VERSIONS_MAX / VERSION_LENGTH) {
                 into.put_slice(&id.0);
                 into.put_u64_le(version);
@@ -48,7 +47,7 @@ fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {
             let ids = of.chunks_exact(16).take(ASKED_MAX).filter_map(|id| id.try_into().ok().map(RecordId));
             records.with_replica(|replica| replica.batch(ids, reply_max))
         }
-        "whole" => records.with_replica(|replica| replica.encode_leaves(&leaves().cold_collect::<BTreeSet<_>>(), reply_max)),
+        "whole" => records.with_replica(|replica| replica.encode_leaves(&leaves().collect::<BTreeSet<_>>(), reply_max)),
         "keeps" => {
             let (id, stamp) = of.split_first_chunk::<16>()?;
             let stamp = Hlc::from_bits(u64::from_be_bytes(stamp.try_into().ok()?));

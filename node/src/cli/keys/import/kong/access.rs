@@ -5,7 +5,6 @@ use super::{
     ConsumerName, Consumers, list,
     plugins::{Plugin, Restrictions},
 };
-use config::ColdCollect as _;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -129,7 +128,7 @@ impl<'a> KongAccess<'a> {
             }
         }
         let listed = self.complete_groups.iter().copied().chain(self.members.iter().map(|(_, group)| *group));
-        let listed: BTreeSet<&str> = listed.filter_map(|group| self.group(group)).cold_collect();
+        let listed: BTreeSet<&str> = listed.filter_map(|group| self.group(group)).collect();
         file.problems.extend(access.of_groups.keys().filter(|group| !listed.contains(*group)).map(|group| RowProblem {
             place: format!("consumer group `{group}`"),
             column: None,

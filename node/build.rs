@@ -1,10 +1,4 @@
-//! Gives the linker three options for optimised builds on Linux, each only if an empty program can be linked with it.
-//!
-//! Two make the binary of `cargo install` 3.6 MB smaller. The third puts the functions that every request runs next to each other, so that
-//! a request touches few pages of code.
-//! `hot_functions.txt` has their symbols without the hashes that differ between builds; `bench/hot_functions.py` writes it. A pattern
-//! that fits nothing has no effect. The order is left out for builds with a profile, which have one of their own, and for linkers that
-//! refuse the script.
+//! Gives the linker two options that make the binary of `cargo install` 3.6 MB smaller on Linux, each only if an empty program can be linked with it.
 
 #![expect(clippy::disallowed_methods, reason = "Cargo talks to a build script by variables and files")]
 
@@ -14,36 +8,24 @@ use std::{
     process::Command,
 };
 
-const PATTERNS: &str = include_str!("hot_functions.txt");
-
 /// Linker options that pack the relocations, and keep one copy of identical functions.
 const FOR_SIZE: [&str; 2] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all"];
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=build.rs");
-    let has_profile = variable("CARGO_ENCODED_RUSTFLAGS").contains("profile-");
-    if variable("PROFILE") != "release" || variable("CARGO_CFG_TARGET_OS") != "linux" || has_profile {
+
+    // Packed relocations need glibc 2.36, so they are only for what `cargo install` builds, and only if they work on this machine.
+    let is_installed_here = variable("OPT_LEVEL") == "z" && variable("HOST") == variable("TARGET");
+    if !is_installed_here || variable("CARGO_CFG_TARGET_OS") != "linux" {
         return Ok(());
     }
+
     let folder = PathBuf::from(variable("OUT_DIR"));
     fs::write(folder.join("empty.rs"), "fn main() {}")?;
-
-    // Packed relocations need glibc 2.36, so these are only for what `cargo install` builds, and only if they work on this machine.
-    let is_for_this_machine = variable("OPT_LEVEL") == "z" && variable("HOST") == variable("TARGET");
     for argument in FOR_SIZE {
-        if is_for_this_machine && links_with(argument, &folder) && succeeds(&mut Command::new(folder.join("empty"))) {
+        if links_with(argument, &folder) && succeeds(&mut Command::new(folder.join("empty"))) {
             println!("cargo::rustc-link-arg-bins={argument}");
         }
-    }
-
-    let script = folder.join("hot_functions.ld");
-    let patterns = PATTERNS.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let sections: String = patterns.map(|pattern| format!("    *(.text.{pattern})\n")).collect();
-    fs::write(&script, format!("SECTIONS {{\n  .text.request : {{\n{sections}  }}\n}} INSERT BEFORE .text;\n"))?;
-    let argument = format!("-T{}", script.display());
-    // gold and mold do not know `INSERT`.
-    if links_with(&argument, &folder) {
-        println!("cargo::rustc-link-arg-bins={argument}");
     }
     Ok(())
 }

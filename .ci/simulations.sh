@@ -91,6 +91,18 @@ scenes() {
     "$built/shoal-sim" limits --seed 1
 }
 
+# planted_mistakes [NAME…]: builds a simulator from a copy of the source with the deliberate mistakes, and has it find them.
+planted_mistakes() (
+    local copy="$target/planted/source" optimised="$target/planted/build"
+    use_build_of_whole_run
+    cargo test --locked --workspace --no-run --test determinism
+    rm -rf "$copy"
+    "$built/shoal-sim" plant "$copy"
+    cd "$copy"
+    optimised_simulator
+    "$optimised/debug/shoal-sim" mistakes "$@"
+)
+
 # Everything that reads bytes of peers, for a moment each: what a change has just broken shows in seconds.
 fuzzing() {
     "$built/shoal-sim" fuzz --seconds 1

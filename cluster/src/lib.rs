@@ -21,7 +21,6 @@ pub mod member;
 pub mod peer_authenticator;
 pub mod peers;
 pub mod per_worker;
-mod planted;
 pub mod purges;
 pub mod remembered_peers;
 pub mod replica;
@@ -37,7 +36,6 @@ mod world;
 mod inputs;
 
 pub use lock::lock;
-pub use planted::planted;
 pub use proto::load;
 pub use stable_hash::stable_hash;
 pub use world::*;

@@ -7,7 +7,6 @@
 
 mod other_caches;
 
-use crate::planted;
 pub use other_caches::OtherCaches;
 use proto::purges::{BATCH_COST, LOGS_MAX, PURGES_MAX, PurgeBatch};
 pub use proto::purges::{Purge, PurgeMessage};
@@ -94,7 +93,6 @@ impl PurgeLogs {
     pub fn receive(&mut self, message: PurgeMessage, is_from_other_region: bool, now: Instant) -> ReceivedPurges {
         let mut received = ReceivedPurges::default();
         match message {
-            PurgeMessage::Positions(_) if planted("purges-unrepaired") => {}
             PurgeMessage::Positions(positions) => {
                 let positions: BTreeMap<u64, u64> = positions.into_iter().collect();
                 received.replies = self.batches(|id, _| Some(positions.get(&id).copied().unwrap_or_default()), now);

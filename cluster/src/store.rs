@@ -25,7 +25,7 @@ pub use keyring::NodeRole;
 pub use known_peers::{KnownPeer, PEERS_MAX, select_peers};
 pub use record_store::{LoadedExtras, RECORDS_FILE, RecordStore};
 
-use crate::{Disk, DiskFile, keyring::SecretKey, lock, planted};
+use crate::{Disk, DiskFile, keyring::SecretKey, lock};
 use aws_lc_rs::digest;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -465,9 +465,6 @@ impl NodeStore {
 pub fn next_generation(stored: Option<u64>, wall: SystemTime) -> u64 {
     let now = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let now = u64::try_from(now).unwrap_or(u64::MAX);
-    if planted("same-generation") {
-        return stored.unwrap_or(now);
-    }
     stored.map_or(now, |stored| now.max(stored.saturating_add(1)))
 }
 

@@ -92,11 +92,25 @@ enum SimCommand {
     /// Remove faults from a failing seed as long as it still fails
     Shrink(ShrinkArgs),
     /// Check that deliberate mistakes are found, in a build that has them
-    Mistakes,
+    Mistakes(MistakesArgs),
+    /// Copy the source of this clone, and put the deliberate mistakes into the copy
+    Plant(PlantArgs),
     /// Run a few seeds like a sweep, and check that different seeds differ
     Meta(MetaArgs),
     /// Fuzz everything that reads bytes from a peer
     Fuzz(FuzzArgs),
+}
+
+#[derive(Args)]
+struct MistakesArgs {
+    /// Only these mistakes of simulations/mistakes.toml
+    names: Vec<String>,
+}
+
+#[derive(Args)]
+struct PlantArgs {
+    /// A new folder for the copy
+    folder: PathBuf,
 }
 
 #[derive(Args)]
@@ -319,7 +333,8 @@ fn main() -> ExitCode {
         }
         SimCommand::Sweep(many) => sweep::sweep(many.scenario, &many.seeds, many.once),
         SimCommand::Shrink(shrink) => sweep::shrink(shrink.scenario, shrink.seed),
-        SimCommand::Mistakes => mistakes::mistakes(),
+        SimCommand::Mistakes(chosen) => mistakes::mistakes(&chosen.names),
+        SimCommand::Plant(copy) => mistakes::plant(&copy.folder),
         SimCommand::Meta(few) => sweep::meta(few.scenario, &few.seeds),
         SimCommand::Fuzz(FuzzArgs { target: Some(target), input: Some(input), .. }) => fuzz::read_one(target, &input),
         SimCommand::Fuzz(FuzzArgs { target, seconds, runs, seed, .. }) => fuzz::fuzz(&fuzz::FuzzOptions { target, seconds, runs, seed }),

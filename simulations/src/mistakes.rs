@@ -1,56 +1,20 @@
 //! Checks that the invariants find deliberate mistakes: each mistake is run until an invariant is broken.
 //!
-//! The mistakes are in the code of the other crates behind `cluster::planted`. Only a special build contains them:
-//!
-//! ```text
-//! RUSTC_WORKSPACE_WRAPPER=$PWD/simulations/planted.sh cargo run --profile sim -p shoal-simulations -- mistakes
-//! ```
+//! The mistakes are in `simulations/mistakes.toml`, and in no product code. `planting` applies them to a copy of the source, and only a simulator that is built from that copy can run them.
+
+mod planting;
+
+pub(crate) use planting::plant;
 
 use crate::{
     SimError,
     sweep::{BrokenRun, run_with_mistake},
 };
+use serde::Deserialize;
 use std::io::{self, Write};
 
-/// Name and effect of each mistake.
-const ALL: [(&str, &str); 36] = [
-    ("lease-never-spent", "a node spends its lease again and again"),
-    ("refund-twice", "a returned token is credited twice"),
-    ("late-words-count", "the owner of a key charges a late usage report twice"),
-    ("all-for-each-side", "a region that is cut off admits the whole limit"),
-    ("endless-ejection", "an ejection lasts a thousand times too long"),
-    ("post-again", "a POST that may have had its effect is sent again"),
-    ("gone-for-good", "a member that returns stays listed as gone"),
-    ("same-generation", "a restarted node keeps its old generation"),
-    ("no-sync", "the node's state is not synced to disk"),
-    ("last-lines-lost", "the last lines of the access log are not written"),
-    ("last-file-ever", "after a file with errors no other file is read"),
-    ("no-second-life", "a failed actor is not restarted"),
-    ("late-ever-after", "after one late response all later ones on the connection are late"),
-    ("failures-add-up", "a success does not reset the count of failures in a row"),
-    ("failed-dials-stay-counted", "a failed connection attempt stays counted as a connection"),
-    ("back-too-early", "`Retry-After` is slightly too short"),
-    ("first-terms-stay", "a changed limit does not reach the shared accounts"),
-    ("old-link-ends-new", "closing an old link also closes its replacement"),
-    ("nobody-is-told", "the end of a drain is not signalled"),
-    ("lease-earns-twice", "a lease refills at twice its rate"),
-    ("no-goodbye", "a node leaves without announcing it"),
-    ("only-the-first-is-kept", "a reloaded configuration is not remembered"),
-    ("edits-undo-the-end", "a later edit restores a revoked key"),
-    ("told-before-written", "an admin command is confirmed before it is on disk"),
-    ("nobody-compares", "nodes do not compare their records"),
-    ("ready-before-seen", "a restarted node is ready before it counts quotas together with its peers"),
-    ("merge-unchecked", "changes from both sides of a cut are served together without a check"),
-    ("crashes-uncounted", "a node does not count its crashes with a configuration"),
-    ("documents-unwritten", "documents are not written to disk"),
-    ("dead-endpoints-pass", "a trial accepts an endpoint that accepts no connection"),
-    ("caller-unkeyed", "the key of a cached response lacks the caller"),
-    ("purge-misses-fetches", "a purge does not hold for a fetch that is under way"),
-    ("purges-unmade", "a node confirms the purges of its peers without making them"),
-    ("purges-unrepaired", "a node is not sent the purges that it has missed"),
-    ("misses-uncollapsed", "each miss makes a fetch of its own"),
-    ("queue-unsynced", "a request gets 202 without a sync"),
-];
+/// `planting` sets this in the copy.
+const IS_PLANTED: bool = false;
 
 /// Scenarios that are tried for each mistake, the fastest first.
 const SCENARIOS: [&str; 16] = [
@@ -75,40 +39,77 @@ const SCENARIOS: [&str; 16] = [
 /// Seeds that are tried with all scenarios before a mistake counts as not found.
 const SEEDS: u64 = 10;
 
-pub(crate) fn mistakes() -> Result<(), SimError> {
-    if cfg!(not(planted)) {
+#[derive(Deserialize)]
+struct MistakeTable {
+    mistake: Vec<Mistake>,
+}
+
+/// An entry of `mistakes.toml`, which explains the fields.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Mistake {
+    name: String,
+    effect: String,
+    found_by: String,
+    file: String,
+    correct: String,
+    faulty: String,
+}
+
+fn all_mistakes() -> Vec<Mistake> {
+    let table: MistakeTable = toml::from_str(include_str!("../mistakes.toml")).expect("a test reads the table");
+    table.mistake
+}
+
+/// Runs the mistakes with these names, or all of them, and fails if one is not found.
+pub(crate) fn mistakes(names: &[String]) -> Result<(), SimError> {
+    if !IS_PLANTED {
         return Err(SimError::Broken(
-            "this build has no mistakes in it; docs/contributing/simulator.md says how to make one that has".to_owned(),
+            "this build has no mistakes in it; `bash .ci/run planted_mistakes` makes and runs one that has".to_owned(),
         ));
     }
+
+    let mut chosen = all_mistakes();
+    for name in names {
+        if !chosen.iter().any(|mistake| mistake.name == *name) {
+            return Err(SimError::Broken(format!("simulations/mistakes.toml has no mistake `{name}`")));
+        }
+    }
+
     let mut out = io::stdout().lock();
-    // The same scenarios must pass without a mistake.
     let mut wrong = Vec::new();
-    if let (runs, Some(BrokenRun { scenario, seed, line })) = find("none", 1)? {
+    if !names.is_empty() {
+        chosen.retain(|mistake| names.contains(&mistake.name));
+    } else if let (runs, Some(BrokenRun { scenario, seed, line })) = find("none", &SCENARIOS, 1)? {
+        // The same scenarios must pass without a mistake.
         writeln!(out, "none, and yet after {runs} runs: {scenario} {seed}: {line}")?;
         wrong.push("none");
     }
-    for (name, what) in ALL {
-        let (runs, found) = find(name, SEEDS)?;
-        match found {
-            Some(BrokenRun { scenario, seed, line }) => {
-                let number = line.split_whitespace().nth(1).unwrap_or_default();
-                writeln!(out, "| `{name}` | {what} | {number} | {scenario}, seed {seed} | {runs} |")?;
+
+    for Mistake { name, effect, found_by, .. } in &chosen {
+        let mut scenarios = SCENARIOS;
+        scenarios.sort_by_key(|scenario| scenario != found_by);
+
+        match find(name, &scenarios, SEEDS)? {
+            (runs, Some(BrokenRun { scenario, seed, line })) => {
+                let invariant = line.split_whitespace().nth(1).unwrap_or_default();
+                writeln!(out, "| `{name}` | {effect} | {invariant} | {scenario}, seed {seed} | {runs} |")?;
             }
-            None => {
-                writeln!(out, "| `{name}` | {what} | NOT FOUND | | {runs} |")?;
+            (runs, None) => {
+                writeln!(out, "| `{name}` | {effect} | NOT FOUND | | {runs} |")?;
                 wrong.push(name);
             }
         }
     }
+
     if wrong.is_empty() { Ok(()) } else { Err(SimError::Broken(format!("wrong: {}", wrong.join(", ")))) }
 }
 
 /// Returns the number of runs, and the first broken invariant.
-fn find(mistake: &str, seeds: u64) -> Result<(u64, Option<BrokenRun>), SimError> {
+fn find(mistake: &str, scenarios: &[&'static str], seeds: u64) -> Result<(u64, Option<BrokenRun>), SimError> {
     let mut runs = 0;
     for seed in 1..=seeds {
-        for scenario in SCENARIOS {
+        for scenario in scenarios {
             runs += 1;
             if let Some(found) = run_with_mistake(scenario, seed, mistake)? {
                 return Ok((runs, Some(found)));
@@ -116,4 +117,20 @@ fn find(mistake: &str, seeds: u64) -> Result<(u64, Option<BrokenRun>), SimError>
         }
     }
     Ok((runs, None))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn each_mistake_has_a_name_of_its_own_a_switch_and_a_scenario() {
+        let mut names = BTreeSet::new();
+        for Mistake { name, found_by, faulty, .. } in all_mistakes() {
+            assert!(SCENARIOS.contains(&found_by.as_str()), "{name}: `{found_by}` is not tried");
+            assert!(faulty.contains("PLANTED"), "{name} would be on in every run");
+            assert!(names.insert(name.clone()), "{name} stands twice");
+        }
+    }
 }

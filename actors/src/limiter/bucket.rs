@@ -8,10 +8,7 @@
 //! that rounding never grants more than the rate. It grants less by at most `rate × 4 ns`: 0.4 % at a million tokens a
 //! second, and 0.0004 % at a thousand.
 
-use cluster::{
-    limits::{CARRIED_DEBT_MAX, RateTerms},
-    planted,
-};
+use cluster::limits::{CARRIED_DEBT_MAX, RateTerms};
 use config::Rate;
 use std::time::{Duration, Instant};
 
@@ -156,7 +153,6 @@ impl BucketRule {
     /// Returns the token bucket's state after a refund of `cost` tokens that were taken when its state had this `generation`. `None` if the
     /// bucket has been full since, because the refund would then add tokens.
     pub(crate) fn give_back(self, state: BucketState, generation: u8, cost: u64) -> Option<BucketState> {
-        let cost = if planted("refund-twice") { 2 * cost } else { cost };
         (state.generation() == generation).then(|| BucketState::new(state.full_at().saturating_sub(cost * self.interval), generation))
     }
 

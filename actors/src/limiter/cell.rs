@@ -34,7 +34,7 @@ use super::{
     key::KeyHash,
     lease::{LeaseBalance, PackedLease},
 };
-use cluster::{limits::Lease, planted};
+use cluster::limits::Lease;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 
 /// The token bucket and counters of one rate limit key. It has 64 bytes and is aligned, so that a decision touches one cache line.
@@ -129,8 +129,7 @@ impl BucketCell {
             Ok(state) => state,
             Err(debt) => return Some(Err(debt)),
         };
-        let spent = if planted("lease-never-spent") { Ok(()) } else { self.spend(lease, now, cost) };
-        match spent {
+        match self.spend(lease, now, cost) {
             Ok(()) => Some(Ok(state)),
             Err(balance) => {
                 self.give_back(rule, state.generation(), cost);

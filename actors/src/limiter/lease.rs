@@ -4,10 +4,7 @@
 //! its *balance*. The balance is small: the lease sets the rate, and the balance only absorbs requests that arrive together.
 
 use super::bucket::TickClock;
-use cluster::{
-    limits::{LEASE_BURST_MIN, LEASE_BURST_SECONDS, Lease},
-    planted,
-};
+use cluster::limits::{LEASE_BURST_MIN, LEASE_BURST_SECONDS, Lease};
 
 /// A lease (this node's share of a rate limit) in 64 bits. From the top: its rate (`f32`), the fraction of requested tokens that it admits
 /// (the upper half of an `f32`), a bit that says that there is a lease, and the time at which it takes effect.
@@ -93,8 +90,7 @@ impl LeaseBalance {
             parts += (lease.portion * asked as f32 * TOKEN) as i64;
             since = time;
         } else {
-            let rate = if planted("lease-earns-twice") { 2.0 * lease.rate } else { lease.rate };
-            let mut gained = (rate / UNITS_PER_SECOND * passed as f32 * TOKEN) as i64;
+            let mut gained = (lease.rate / UNITS_PER_SECOND * passed as f32 * TOKEN) as i64;
             if parts + gained >= balance_max {
                 since = time;
             } else if gained < GAIN_MIN {

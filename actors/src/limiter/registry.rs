@@ -6,7 +6,7 @@ use super::{
     policy::{LimitPolicy, LimitState},
     quota::{ActiveQuota, state_name},
 };
-use cluster::{limits::RateTerms, planted};
+use cluster::limits::RateTerms;
 use config::{Limit, LimitName, LimitScope};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -98,9 +98,6 @@ impl LimitRegistry {
     pub(super) fn register(&mut self, limit: &Limit, policy: &LimitPolicy) {
         let (rule, id, number) = (policy.rule(), policy.state().shared().finish().hash, policy.state().number());
         self.ids.insert(id, number);
-        if self.limits.contains_key(&number) && planted("first-terms-stay") {
-            return;
-        }
         let carries_debt = Arc::clone(&policy.state().carries_debt);
         let before = self.limits.insert(number, RegisteredLimit { limit: Arc::new(limit.clone()), rule, id, carries_debt });
         // The debt of a quota is the number of tokens used, so it stays right when the quota changes.

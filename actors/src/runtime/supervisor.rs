@@ -23,7 +23,6 @@ pub use self::{
 
 use self::child_record::{ChildRecord, ChildState};
 use crate::runtime::inspect::{ActorPath, ActorState};
-use cluster::planted;
 use std::time::{Duration, Instant};
 
 /// How long a supervisor that stops waits for killed children before it ends without them.
@@ -349,7 +348,6 @@ impl Supervisor {
         } else {
             self.policy.restart_wait(child.failures.len() as u32, chance)
         };
-        let wait = if planted("no-second-life") { Duration::from_secs(3_600) } else { wait };
         self.set_child_state(at, ChildState::BackingOff { until: now + wait, down });
         self.restart_others_with(at);
 

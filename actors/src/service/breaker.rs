@@ -13,7 +13,7 @@ use super::{
     endpoint_state::{EndpointState, FailureRun, InFlightRequest, ReachedThreshold},
 };
 use arc_swap::ArcSwap;
-use cluster::{backoff::doubled, planted};
+use cluster::backoff::doubled;
 use config::{BreakerPolicy, OutlierPolicy, Ratio};
 use std::{
     fmt,
@@ -271,7 +271,6 @@ impl Breaker {
             // A reload has removed the policy that took the endpoint out, so it is tested at once.
             _ => return 0,
         };
-        let length = if planted("endless-ejection") { 1_000 * length } else { length };
         // An `f64` holds 53 bits.
         let fraction = (chance >> 11) as f64 / (1u64 << 53) as f64;
         millis(length.mul_f64(1.0 + jitter.0 * fraction))

@@ -6,7 +6,7 @@
 //! time.
 
 use super::BlobId;
-use crate::{backoff::backoff, planted};
+use crate::backoff::backoff;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::VecDeque,
@@ -66,7 +66,6 @@ impl CrashGuard {
     /// Counts a crash of the previous run, if there was one, and chooses the configuration to start with.
     pub fn start(&mut self) -> StartChoice {
         match self.at_risk.take() {
-            Some(_) if planted("crashes-uncounted") => {}
             Some(Risk::Current) => self.unclean_ends = self.unclean_ends.saturating_add(1),
             Some(Risk::Fallback) => self.failed_fallbacks = self.failed_fallbacks.saturating_add(1),
             None => {}

@@ -10,7 +10,7 @@ use super::{
     BlobId, ChangeSet, Contents, DocumentList, DocumentRevision, Head, ListEntry,
     by_document::{ByDocument, PARTS},
 };
-use crate::{hybrid_clock::Hlc, planted};
+use crate::hybrid_clock::Hlc;
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -132,9 +132,7 @@ impl Heads {
             for change in changes {
                 next.serve(change);
             }
-            if !planted("merge-unchecked") {
-                fits(&list.contents(), &next.contents(), changes)?;
-            }
+            fits(&list.contents(), &next.contents(), changes)?;
             *list = next;
             Ok(())
         };

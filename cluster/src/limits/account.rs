@@ -15,7 +15,6 @@ pub use status::AccountStatus;
 use super::{
     CARRIED_DEBT_MAX, ItemStamp, Lease, LeaseGrant, REPORT_TIMEOUT, RateTerms, RegionReport, UsageReport, fair_share, small_map::SmallMap,
 };
-use crate::planted;
 use admitted_totals::AdmittedTotals;
 use config::PartitionPolicy;
 use minimum_share::MinimumShare;
@@ -220,7 +219,7 @@ impl Account {
     /// Charges the rate limit key's bucket for the tokens that a node reports as admitted. Late and repeated reports change nothing.
     pub fn apply_report(&mut self, stamp: ItemStamp, report: UsageReport, now: Instant) {
         let node = stamp.sender;
-        if self.nodes.get(&node).is_some_and(|known| stamp.is_stale(known.stamp)) && !planted("late-words-count") {
+        if self.nodes.get(&node).is_some_and(|known| stamp.is_stale(known.stamp)) {
             return;
         }
         let open = self.totals_age(now);
@@ -478,7 +477,7 @@ impl Account {
         if !self.partitioned {
             self.share = fair;
             self.minimum_share.record(if demand > 0.0 { fair } else { 0.0 }, now);
-        } else if self.terms.partitioned == PartitionPolicy::Local || planted("all-for-each-side") {
+        } else if self.terms.partitioned == PartitionPolicy::Local {
             self.share = 1.0;
         } else if context.unreachable_regions.is_empty() {
             self.share = context.reachable_share * fair;

@@ -16,7 +16,7 @@ use super::{
     link_table::LinkCandidate,
     outbox::{ASKS_MAX, Outbox},
 };
-use crate::{keyring::KeyringFingerprint, peer_authenticator::PeerIdentity, planted, replica::OldRevocation};
+use crate::{keyring::KeyringFingerprint, peer_authenticator::PeerIdentity, replica::OldRevocation};
 use proto::{
     PeerClient, Reason, Refusal, Side,
     frame::{Frame, FrameKind},
@@ -350,7 +350,7 @@ struct LinkRegistration {
 impl Drop for LinkRegistration {
     fn drop(&mut self) {
         let _notifying = self.inner.notifying();
-        let there = self.inner.table().remove(&self.link.peer.node, |link| Arc::ptr_eq(link, &self.link) || planted("old-link-ends-new"));
+        let there = self.inner.table().remove(&self.link.peer.node, |link| Arc::ptr_eq(link, &self.link));
         if there {
             self.inner.counts.lost.fetch_add(1, Relaxed);
             self.inner.handler.on_link_down(&self.link.peer, &self.why);

@@ -1,6 +1,6 @@
 //! One replicated record, and how two versions of it are merged.
 
-use crate::{hybrid_clock::Hlc, planted};
+use crate::hybrid_clock::Hlc;
 use aws_lc_rs::digest;
 use bytes::Bytes;
 use prost::Message;
@@ -185,10 +185,7 @@ impl Record {
                 lost.push(LostEdit { id: self.id, kind: self.kind, number: *number, group: loser });
             }
         }
-        let ended = |one: &Self, two: &Self| one.end.is_some() && two.end.is_none() && two.stamp() > one.stamp();
-        let undone = planted("edits-undo-the-end") && (ended(self, other) || ended(other, self));
         joined.end = match (joined.end.take(), &other.end) {
-            _ if undone => None,
             // Of two ends the first one counts.
             (Some(ours), Some(theirs)) => Some(ours.min(theirs.clone())),
             (ours, theirs) => ours.or_else(|| theirs.clone()),

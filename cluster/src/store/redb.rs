@@ -12,7 +12,7 @@
 mod copy_on_write;
 
 use super::{KeyValueStore, StoreError, StoredRecords};
-use crate::{Disk, DiskFile, lock, planted};
+use crate::{Disk, DiskFile, lock};
 use copy_on_write::CopyOnWriteFile;
 use redb::{
     Builder, Database, DatabaseError, Error, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, backends::InMemoryBackend,
@@ -330,9 +330,6 @@ impl StorageBackend for OpenFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        if planted("no-sync") {
-            return Ok(());
-        }
         self.locked()?.sync()
     }
 

@@ -33,7 +33,7 @@ use self::{
 use crate::telemetry::metrics::{CacheMetrics, Metrics};
 use arc_swap::ArcSwap;
 use cluster::{
-    World, lock, planted,
+    World, lock,
     purges::{Purge, PurgeLogs, PurgeMessage, PurgePosition, REMEMBERED_FOR},
 };
 use config::CacheConfig;
@@ -214,9 +214,7 @@ impl ResponseCache {
             self.metrics.count_purges("gap", 1);
         }
         if !received.purges.is_empty() {
-            if !planted("purges-unmade") {
-                self.record(&received.purges);
-            }
+            self.record(&received.purges);
             self.logs_grown.notify_waiters();
         }
         received.replies

@@ -22,7 +22,7 @@ use cluster::{
     World,
     documents::ChangeRecord,
     hybrid_clock::Hlc,
-    lock, planted,
+    lock,
     replica::{LOST_MAX, LostEdit, OldRevocation, Record, RecordEdit, RecordId, RecordKind, RecordRefusal, Replica, batches, read_batch},
     store::{LoadedExtras, RECORDS_FILE, RecordStore, StoreError},
 };
@@ -285,8 +285,8 @@ impl ReplicatedRecords {
             let edited = edits.into_iter().map(|edit| state.replica.prepare_edit(edit, &self.origin, wall));
             edited.collect::<Result<Vec<Record>, RecordRefusal>>().map_err(RecordWriteError::Refused)?
         };
-        let writes = if planted("told-before-written") { &[] } else { &edited[..] };
-        let written = self.store.write_with_retry(&writes.iter().map(|record| (record.id, record.encode())).collect::<Vec<_>>());
+        let writes: Vec<_> = edited.iter().map(|record| (record.id, record.encode())).collect();
+        let written = self.store.write_with_retry(&writes);
         let mut state = self.state();
         match written {
             // Without a `state_dir` nothing is stored, which is logged at the start.

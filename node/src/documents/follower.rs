@@ -7,7 +7,7 @@ use cluster::{
     BoxFuture, WorkQueue,
     backoff::Backoff,
     documents::{BlobId, ChangeRecord, CrashGuard, HISTORY_KEPT},
-    offload_in_order, planted,
+    offload_in_order,
     store::StoreError,
 };
 use serde_json::Value;
@@ -131,7 +131,7 @@ impl Documents {
     pub(super) async fn store(self: &Arc<Self>) -> Result<(), StoreError> {
         let library = self.library.clone();
         let before = self.library.trouble();
-        let write = move || if planted("documents-unwritten") { Ok(()) } else { library.write() };
+        let write = move || library.write();
         let stored = offload_in_order(&*self.world, WorkQueue::Documents, write).await;
         if let Some(error) = stored.as_ref().err().filter(|error| before.as_ref() != Some(error) && **error != StoreError::NoStateDir) {
             self.log("not_stored", &*self.name, format!("{error}; changes of other nodes are served, and this node takes none"));

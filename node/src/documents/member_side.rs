@@ -16,7 +16,6 @@ use cluster::{
     BoxFuture,
     documents::{BlobId, Change, ChangeRecord, CrashGuard},
     hybrid_clock::Hlc,
-    planted,
     transfer_pace::TransferPace,
 };
 use config::{Endpoint, GatewayConfig, ServiceConfig};
@@ -339,9 +338,7 @@ impl Documents {
     async fn begin_trial(self: &Arc<Self>, change: Change) -> JobResult {
         let id = change.lead().id;
         let draft = self.prepare(&change).await?;
-        if let Some(why) = self.first_dead_endpoint(draft.clone()).await
-            && !planted("dead-endpoints-pass")
-        {
+        if let Some(why) = self.first_dead_endpoint(draft.clone()).await {
             return Ok(json!({ "refused": why }));
         }
         let begin =

@@ -11,7 +11,7 @@ use crate::{
     lifecycle::{problem_counts::ProblemCounts, reload_audit, running_node::RunningNode},
 };
 use api::configuration::ReloadReport;
-use cluster::{FileStamp, World, offload, planted};
+use cluster::{FileStamp, World, offload};
 use config::{ConfigSource, LoadResult};
 use data_plane::telemetry::problems::ProblemKind;
 use data_plane::{
@@ -213,9 +213,6 @@ impl ConfigFiles {
             let by = reload_audit::reload_trigger(request.as_ref());
             let ReloadRequest { allow_empty, reply } = request.unwrap_or_default();
             let (loaded, before) = self.load_consistent(&world, &watched).await;
-            if loaded.gateway.is_none() && planted("last-file-ever") {
-                return std::future::pending().await;
-            }
             let outcome;
             let served = running.gateway().revision.clone();
             (outcome, watched) = Self::apply(running, loaded, allow_empty).await;

@@ -2,7 +2,7 @@
 
 use crate::lifecycle::{backlog, problem_counts::count, rollout::serve_late_callers, running_node::RunningNode};
 use actors::runtime::inspect::Drill;
-use cluster::{offload, planted};
+use cluster::offload;
 use config::format_duration;
 use data_plane::{
     live::drain::DrainStage,
@@ -81,9 +81,7 @@ impl RunningNode {
         node.requests.log_unread_counts(true);
         let _ = timeout(LOG_FLUSH_TIMEOUT.min(left()), self.tasks.log_exporter.finish()).await;
         let last_lines = async {
-            if !planted("last-lines-lost") {
-                let _ = node.telemetry.access_log.flush(&*node.world).await;
-            }
+            let _ = node.telemetry.access_log.flush(&*node.world).await;
         };
         let end_of_run = async {
             node.documents.stop().await;

@@ -10,7 +10,7 @@ use crate::{
     node::Node,
 };
 use api::impact_report::ImpactReport;
-use cluster::{BoxFuture, offload, planted};
+use cluster::{BoxFuture, offload};
 use config::{ConfigDiff, GatewayConfig, ListenerTls};
 use data_plane::live::{bans::TrialBans, start_error::StartError};
 use std::{net::SocketAddr, sync::Arc};
@@ -71,9 +71,7 @@ impl ConfigurationSwitch {
         if !is_trial {
             diff.left_behind = node.documents.left_behind(&diff.abandoned_queues, false).await;
         }
-        if !planted("only-the-first-is-kept") {
-            saved_configuration::save(&*node.world, node.node_store.as_ref(), &gateway).await;
-        }
+        saved_configuration::save(&*node.world, node.node_store.as_ref(), &gateway).await;
         Ok(diff)
     }
 

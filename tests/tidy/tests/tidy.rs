@@ -266,18 +266,20 @@ fn only_the_rejections_know_status_codes() {
     none(found, "a response of shoal's own is a variant of Rejection");
 }
 
-/// Mistakes that are made on purpose, for the simulator to find.
+/// Mistakes that are applied to a copy of the source, for the simulator to find.
 #[test]
-fn every_planted_mistake_is_looked_for_and_told_of() {
-    let list = read("simulations/src/mistakes.rs");
-    let page = read("docs/contributing/simulator.md");
+fn every_planted_mistake_still_fits_the_source() {
+    let table = manifest("simulations/mistakes.toml");
     let mut found = Vec::new();
-    for file in rust().filter(|file| !file.path.starts_with("simulations/") && !file.path.starts_with("tests/")) {
-        let planted = file.text.split("planted(\"").skip(1).filter_map(|rest| rest.split('"').next());
-        let forgotten = planted.filter(|name| !list.contains(&format!("\"{name}\"")) || !page.contains(&format!("`{name}`")));
-        found.extend(forgotten.map(|name| format!("{}: {name}", file.path)));
+    for mistake in table["mistake"].as_array().expect("a list of mistakes") {
+        let [name, file, correct] = ["name", "file", "correct"].map(|key| mistake[key].as_str().expect("a string"));
+        let source = fs::read_to_string(root().join(file)).unwrap_or_default();
+        let count = source.matches(correct).count();
+        if count != 1 {
+            found.push(format!("{name}: {file} has `{correct}` {count} times"));
+        }
     }
-    none(found, "list it in simulations/src/mistakes.rs, and put what comes of it into docs/contributing/simulator.md");
+    none(found, "the correct code of an entry in simulations/mistakes.toml has to stand once in its file; update the entry");
 }
 
 #[test]

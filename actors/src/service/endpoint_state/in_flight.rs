@@ -2,7 +2,6 @@
 
 use super::{EjectionBound, EndpointState, FailureRun, OutOfRotation, RotationPhase};
 use crate::service::verdict::{EndpointFailure, GrpcFailure, PackedFailure};
-use cluster::planted;
 use std::{
     sync::{
         Arc,
@@ -58,7 +57,7 @@ impl InFlightRequest {
         }
         // Load first, so that nothing is written while there are no failures.
         let run = load.hot.run.load(Relaxed);
-        if run != 0 && !planted("failures-add-up") {
+        if run != 0 {
             load.hot.run.store(0, Relaxed);
         }
         self.ended_run.store(run.saturating_add(1), Relaxed);

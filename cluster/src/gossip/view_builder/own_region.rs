@@ -4,7 +4,6 @@ use super::{ENTRY_COUNT_BITS, GONE_MAX, LEFT_FOR, NAMED_FOR, OwnRegionMember, Vi
 use crate::{
     gossip::{chitchat_format::IncarnationId, member_record::MemberRecord, ring_table::IncarnationStatus},
     member::{Member, MemberInfo, MemberLiveness, MemberSource, MemberState, REMEMBERED_FOR, RegionLosses},
-    planted,
 };
 use std::{
     collections::BTreeMap,
@@ -62,8 +61,7 @@ impl ViewBuilder {
                 }) => now,
                 Some(_) | None => status.quiet_since.unwrap_or(now),
             };
-            let was_gone = || before.get(name).is_some_and(|before| matches!(before.member.liveness, MemberLiveness::Gone { .. }));
-            let seen = match (info.state, status.live && !(planted("gone-for-good") && was_gone())) {
+            let seen = match (info.state, status.live) {
                 (MemberState::Left, _) => MemberLiveness::Left,
                 (_, true) => MemberLiveness::Alive,
                 (_, false) => MemberLiveness::Gone { since: gone_since },

@@ -8,7 +8,7 @@ use super::{
     store::{KeyedCache, keyed_cache},
     stored_response::StoredResponse,
 };
-use cluster::{lock, planted};
+use cluster::lock;
 use quick_cache::UnitWeighter;
 use std::{
     collections::BTreeMap,
@@ -114,7 +114,7 @@ impl Fetches {
     pub(crate) fn join(self: &Arc<Self>, key: FetchKey, newer_than: Instant, now: Instant) -> Turn {
         let mut running = self.running();
         let key = key.number();
-        if let Some(fetch) = running.get(&key).filter(|fetch| fetch.began >= newer_than && !planted("misses-uncollapsed")) {
+        if let Some(fetch) = running.get(&key).filter(|fetch| fetch.began >= newer_than) {
             return Turn::Wait(AwaitedFetch(fetch.progress.subscribe()));
         }
         let progress = watch::Sender::default();

@@ -4,7 +4,6 @@
 //! that callers and load balancers can move to other nodes. In the closed stage, it stops accepting and closes idle connections. In the
 //! aborted stage, it drops the requests that are still in flight.
 
-use cluster::planted;
 use std::{
     pin::pin,
     sync::atomic::{AtomicU8, Ordering::SeqCst},
@@ -50,9 +49,7 @@ impl DrainState {
     /// Advances the drain to `stage` and wakes the tasks that wait for a change. The drain never returns to an earlier stage.
     pub fn advance(&self, stage: DrainStage) {
         self.stage.fetch_max(stage as u8, SeqCst);
-        if !planted("nobody-is-told") {
-            self.changed.notify_waiters();
-        }
+        self.changed.notify_waiters();
     }
 
     /// Resolves at the next change of the drain stage. Poll it once before reading [`DrainState::stage`], so that no change is missed.

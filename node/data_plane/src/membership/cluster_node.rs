@@ -116,7 +116,6 @@ use cluster::{
     offload,
     peer_authenticator::{InsecureAuthenticator, PeerAuthenticator, PeerIdentity},
     peers::{self, LocalPeer, Peers},
-    planted,
     remembered_peers::RememberedPeers,
     store::{NodeStore, StoreError},
 };
@@ -429,9 +428,6 @@ impl ClusterNode {
 
     /// Announces by gossip and on all links that this node leaves, so that peers do not wait for it.
     pub async fn leave(&self) {
-        if planted("no-goodbye") {
-            return;
-        }
         self.push_purges();
         self.gossip.leave();
         self.peers.leave();

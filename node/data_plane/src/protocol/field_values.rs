@@ -1,12 +1,11 @@
 //! Formats and parses the values of rate limit headers, such as `Retry-After`.
 
-use cluster::planted;
 use http::{HeaderMap, HeaderName, header};
 use std::time::{Duration, SystemTime};
 
 /// Rounds a duration up to whole seconds, so that a caller which waits that long is not refused again for coming early.
 pub fn seconds_rounded_up(duration: Duration) -> u64 {
-    duration.as_secs() + u64::from(duration.subsec_nanos() > 0 && !planted("back-too-early"))
+    duration.as_secs() + u64::from(duration.subsec_nanos() > 0)
 }
 
 /// Parses a response's `Retry-After` into a delay. A date is taken relative to the response's `Date` header, because the clocks may differ,

@@ -9,7 +9,7 @@ use super::{
     segment::{self, ATTEMPTS_AT, FILE_HEAD, FINISHED, Found, Marker, RECORD_HEAD, STATE_AT},
 };
 use bytes::Bytes;
-use cluster::{DiskFile, World, planted};
+use cluster::{DiskFile, World};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     io,
@@ -261,7 +261,7 @@ impl MessageLog {
         for message in messages.iter() {
             segment::write_record(marker, message, &mut records);
         }
-        let is_synced = self.is_synced && !planted("queue-unsynced");
+        let is_synced = self.is_synced;
         let file = self.file(number).map_err(AppendError::NotStored)?;
         let synced = match file.write_at(length, &records) {
             Err(error) if file.resize(length).is_ok() => return Err(AppendError::NotStored(error)),

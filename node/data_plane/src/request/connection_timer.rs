@@ -10,7 +10,7 @@ use crate::{
     request::open_streams::OpenStreams,
     telemetry::metrics::ConnectionEnd,
 };
-use cluster::{World, lock, planted};
+use cluster::{World, lock};
 use config::ListenerBounds;
 use std::{
     pin::{Pin, pin},
@@ -264,9 +264,7 @@ impl ConnectionTimer {
     /// Sets the deadline for the response to the current request of an HTTP/1.1 connection. This costs two atomic stores, where a timer for
     /// each request would cost more than all other timeouts together.
     pub(crate) fn expect_response(&self, due: Instant) {
-        if !planted("late-ever-after") {
-            self.response_late.store(false, Relaxed);
-        }
+        self.response_late.store(false, Relaxed);
         self.response_due.store(self.nanos(due).max(1), Relaxed);
     }
 

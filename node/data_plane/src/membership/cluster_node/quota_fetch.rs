@@ -9,7 +9,6 @@ use cluster::{
     limits::{KeyOwners, QuotaRow},
     offload,
     peers::{AskReply, AskRequest},
-    planted,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -76,9 +75,6 @@ impl ClusterNode {
         }
         // First, because the caller may stop waiting before the views agree.
         self.fetch_quotas().await;
-        if planted("ready-before-seen") {
-            return;
-        }
         self.wait_for_mutual_view().await;
         self.limiter.count_with(&self.gossip.view(), self.world.now());
         // Peers have not reported to this node what they admitted meanwhile.

@@ -17,7 +17,7 @@ use super::{
 use crate::protocol::{http2::WindowBudget, tls::UpstreamTls};
 use actors::service::EndpointState;
 use arc_swap::ArcSwapOption;
-use cluster::{BoxStream, World, lock, per_worker::LazyPerWorker, planted};
+use cluster::{BoxStream, World, lock, per_worker::LazyPerWorker};
 use config::{EndpointProtocol, PoolPolicy, ServiceName};
 use std::{
     pin::pin,
@@ -233,11 +233,7 @@ impl Upstream {
                 }
             }
         };
-        let dialed = self.dial(&**world, purpose, within).await;
-        if dialed.is_err() && planted("failed-dials-stay-counted") {
-            self.counts.open.fetch_add(1, Relaxed);
-        }
-        let DialedConnection { stream, is_h2 } = dialed?;
+        let DialedConnection { stream, is_h2 } = self.dial(&**world, purpose, within).await?;
         if is_h2 {
             self.speaks_h2.store(true, Relaxed);
             return self.add_h2(stream, permit, None, world).await;

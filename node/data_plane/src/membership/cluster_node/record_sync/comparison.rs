@@ -13,7 +13,6 @@ use bytes::Bytes;
 use cluster::{
     WorkQueue, offload_in_order,
     peers::{AskReply, AskRequest, PeerInfo},
-    planted,
     replica::{BRANCHES, RecordId, RecordRefusal, Replica, differing_leaves},
     transfer_pace::TransferPace,
 };
@@ -40,9 +39,6 @@ impl ClusterNode {
     pub(in super::super) async fn fetch_missing(&self, records: &Arc<ReplicatedRecords>, from: &str) -> Result<Compared, String> {
         let _turn = self.record_sync.comparing.lock().await;
         let ours = records.root();
-        if planted("nobody-compares") {
-            return Ok(Compared { in_vain: Some((ours, 0)), refusal: None });
-        }
         let peer = self.peers.linked_peer(from).ok_or("there is no link to it")?;
         let pace = TransferPace::default();
         let mut comparison = Comparison { node: self, records, peer, pace, leaf_versions: LEAF_VERSIONS_FIRST, refusal: None };

@@ -38,7 +38,6 @@ use crate::{
 };
 use actors::service::choice::Affinity;
 use bytes::Bytes;
-use cluster::planted;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, response::Parts, uri::PathAndQuery};
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt as _;
@@ -146,7 +145,7 @@ impl Fetch {
             Err(rejection) => return self.fail(rejection, &mut caller),
         };
         let received = self.now();
-        let timing = Timing { began: if planted("purge-misses-fetches") { received } else { began }, received };
+        let timing = Timing { began, received };
         self.prepare_head(&mut head.headers);
         if let Some(stale) = self.stale.take_if(|_| head.status == StatusCode::NOT_MODIFIED) {
             return self.refresh(&stale, &head.headers, timing, &mut caller);

@@ -20,7 +20,6 @@ use crate::{
     telemetry::request_id::RequestId,
 };
 use actors::credentials::identity::{Credential, Identity};
-use cluster::planted;
 use config::{CachePolicy, CacheSharing, GatewayConfig, HeaderEditValue, LimitMode, RequestVariable, ValueTemplatePart};
 use http::{HeaderMap, HeaderName, HeaderValue, header, uri::PathAndQuery};
 use std::{sync::Arc, time::Duration};
@@ -167,7 +166,7 @@ pub(in crate::request) fn write_caller(
     per: &CacheSharing,
     writer: &mut KeyWriter,
 ) -> bool {
-    if matches!(per, CacheSharing::Anonymous | CacheSharing::All) || planted("caller-unkeyed") {
+    if matches!(per, CacheSharing::Anonymous | CacheSharing::All) {
         return true;
     }
     let (live, Some(identity)) = (admitted.live_route, admitted.identity.as_deref()) else { return false };

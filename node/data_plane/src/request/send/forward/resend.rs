@@ -7,7 +7,6 @@ use super::{
     upstream_request::{AttemptBody, UpstreamRequest},
 };
 use crate::outbound::{request_body::UploadBody, upstream::ExchangeError};
-use cluster::planted;
 use http::Method;
 
 impl UpstreamRequest {
@@ -34,7 +33,7 @@ impl UpstreamRequest {
     pub(super) fn is_repeatable(&self) -> bool {
         let is_idempotent =
             self.is_idempotent || matches!(self.method, Method::GET | Method::HEAD | Method::OPTIONS | Method::PUT | Method::DELETE);
-        (is_idempotent || planted("post-again")) && self.has_whole_body()
+        is_idempotent && self.has_whole_body()
     }
 
     fn has_whole_body(&self) -> bool {

@@ -101,7 +101,24 @@ fn only_one_function_makes_a_header_name_from_a_text() {
                     || line.contains("::<HeaderName>")
                     || line.contains("HeaderName") && (line.contains(".parse()") || line.contains(".try_into()"))
             };
-            assert_eq!(text.lines().find(converts), None, "{}: use `header_names.parse` of the reader", path.display());
+            assert_eq!(
+                with_joined_chains(&text).lines().find(converts),
+                None,
+                "{}: use `header_names.parse` of the reader",
+                path.display()
+            );
         }
     }
+}
+
+/// Puts each chain of calls, and each assignment, back on one line.
+fn with_joined_chains(source: &str) -> String {
+    let mut joined = String::new();
+    for line in source.lines().map(str::trim) {
+        if !line.starts_with('.') && !joined.ends_with('=') {
+            joined.push('\n');
+        }
+        joined.push_str(line);
+    }
+    joined
 }

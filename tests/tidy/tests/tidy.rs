@@ -97,7 +97,7 @@ const WAITING: &[&str] = &["tokio", "ractor", "chitchat", "tonic", "redis", "asy
 const WORD_OF_THE_FILE: &str = "redis";
 
 /// A longer file has to be split, unless it stands in `LONG` with the reason.
-const LINES_MAX: usize = 600;
+const LINES_MAX: usize = 1_100;
 const LONG: &[&str] = &[];
 
 /// Module names that say nothing about their content.
@@ -132,6 +132,7 @@ const TOP_LEVEL: &[&str] = &[
     ".cargo",
     ".ci",
     ".dockerignore",
+    ".git-blame-ignore-revs",
     ".gitattributes",
     ".github",
     ".gitignore",

@@ -8,10 +8,14 @@ const IDIOMS: [(&str, usize, &str); 3] =
 
 #[test]
 fn a_request_reaches_a_service_only_through_a_destination_of_its_route() {
-    let looks_up =
-        |text: &str| code(text).split(".service(").skip(1).any(|rest| !rest.starts_with(')')) || text.contains("snapshot.services");
-    let files = rust().filter(|file| file.path.starts_with("node/data_plane/src/request") && looks_up(&file.text));
+    let files = rust().filter(|file| file.path.starts_with("node/data_plane/src/request") && looks_up_a_service(&file.text));
     none(files.map(|file| file.path.clone()).collect(), "add a `Way` to the route's destinations, and use `Snapshot::destination`");
+}
+
+fn looks_up_a_service(text: &str) -> bool {
+    // A chain of calls may stand on several lines.
+    let code: String = code(text).split_whitespace().collect();
+    code.split(".service(").skip(1).any(|rest| !rest.starts_with(')')) || code.contains("snapshot.services")
 }
 
 #[test]

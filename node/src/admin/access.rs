@@ -6,11 +6,11 @@
 
 use super::error::AdminError;
 use actors::credentials::api_keys::strip_bearer;
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use config::{AdminToken, OperatorRule, Secret};
 use http::{HeaderMap, header, request::Parts, uri::Authority};
 use std::{
     collections::VecDeque,
-    hint::black_box,
     net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
@@ -71,16 +71,21 @@ impl AccessPolicy {
 
     /// Whether the request has the token of `[admin]`.
     pub(super) fn has_main_token(&self, headers: &HeaderMap) -> bool {
-        bearer_token(headers).is_some_and(|token| constant_time_eq(token, self.token.reveal().as_bytes()))
+        bearer_token(headers).is_some_and(|token| is_same_token(token, self.token.reveal().as_bytes()))
     }
 
     /// Returns the named token that the request has. It always compares with all tokens, so that the time taken does not show which one
     /// matched.
     pub(super) fn named_token(&self, headers: &HeaderMap) -> Option<&AdminToken> {
         let given = bearer_token(headers)?;
-        self.tokens
-            .iter()
-            .fold(None, |found, token| if constant_time_eq(given, token.token.reveal().as_bytes()) { Some(token) } else { found })
+
+        let mut found = None;
+        for named in &self.tokens {
+            if is_same_token(given, named.token.reveal().as_bytes()) {
+                found = Some(named);
+            }
+        }
+        found
     }
 }
 
@@ -126,12 +131,9 @@ fn authority(head: &Parts) -> Option<Authority> {
 }
 
 /// Compares two tokens. Takes the same time for every token of the right length, so that a token cannot be guessed byte by byte.
-fn constant_time_eq(given: &[u8], token: &[u8]) -> bool {
-    if given.len() != token.len() || token.is_empty() {
-        return false;
-    }
-    let difference = given.iter().zip(token).fold(0, |difference, (a, b)| black_box(difference | (a ^ b)));
-    black_box(difference) == 0
+/// An empty token matches nothing.
+fn is_same_token(given: &[u8], token: &[u8]) -> bool {
+    !token.is_empty() && verify_slices_are_equal(given, token).is_ok()
 }
 
 /// Counts recent admin API requests with a wrong token, so that further ones can be told to wait. A valid token is accepted at any time.

@@ -20,7 +20,6 @@ mod bucket;
 mod cell;
 mod charge;
 mod decision;
-mod inline_list;
 mod key;
 mod lease;
 mod policy;

@@ -193,7 +193,7 @@ impl fmt::Debug for AuthorityHash {
 /// Prints the first eight bytes, which are enough for a comparison by eye.
 impl fmt::Display for AuthorityHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0[..8].iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(&self.0[..8]))
     }
 }
 

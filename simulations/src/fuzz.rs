@@ -22,7 +22,6 @@ use coverage::CoverageMap;
 use mutation::Mutator;
 use std::{
     cell::Cell,
-    fmt::Write as _,
     io::{self, Read, Write},
     panic::{self, AssertUnwindSafe},
     process,
@@ -88,7 +87,7 @@ pub(crate) fn read_one(name: TargetName, hex: &str) -> Result<(), SimError> {
         digits.clear();
         io::stdin().read_to_string(&mut digits)?;
     }
-    let input = from_hex(digits.trim()).ok_or_else(|| SimError::Broken("the input must be pairs of hexadecimal digits".to_owned()))?;
+    let input = hex::decode(digits.trim()).map_err(|_| SimError::Broken("the input must be pairs of hexadecimal digits".to_owned()))?;
     let target = name.target();
     let verdict = run_on_new_thread(0, move || {
         catch_panic_messages();
@@ -339,11 +338,7 @@ fn abort_with_finding(why: &str) -> ! {
 }
 
 fn describe_finding(target: &FuzzTarget, why: &str, input: &[u8]) -> String {
-    let mut hex = String::with_capacity(2 * input.len());
-    for byte in input {
-        // Writing to a string cannot fail.
-        let _ = write!(hex, "{byte:02x}");
-    }
+    let hex = hex::encode(input);
     let name = target.name;
     let command = match hex.len() {
         0 => format!("shoal-sim fuzz {name} --input ''"),
@@ -351,13 +346,6 @@ fn describe_finding(target: &FuzzTarget, why: &str, input: &[u8]) -> String {
         _ => format!("shoal-sim fuzz {name} --input - < FILE-WITH-THE-DIGITS"),
     };
     format!("{name}, which reads {}: {why}\ninput of {} bytes: {hex}\nto repeat it: {command}\n", target.reads, input.len())
-}
-
-fn from_hex(digits: &str) -> Option<Vec<u8>> {
-    let digits = digits.as_bytes();
-    let (pairs, rest) = digits.as_chunks::<2>();
-    let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
-    rest.is_empty().then(|| pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()).flatten()
 }
 
 #[cfg(test)]
@@ -368,8 +356,7 @@ mod tests {
     fn a_printed_input_can_be_read_again() {
         let printed = describe_finding(&targets::ALL[0], "it panics", &[0, 0x1f, 0xff]);
         let hex = printed.trim().rsplit(' ').next().expect("the command ends in the input");
-        assert_eq!(from_hex(hex), Some(vec![0, 0x1f, 0xff]));
-        assert_eq!((from_hex("0"), from_hex("0g")), (None, None));
+        assert_eq!(hex::decode(hex), Ok(vec![0, 0x1f, 0xff]));
     }
 
     /// Trusts the length in the first byte.

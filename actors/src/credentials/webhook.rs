@@ -3,6 +3,8 @@
 //! All these senders sign the body with HMAC-SHA256. They differ in the prefix that is signed with the body, and in how the signature is
 //! encoded. [`WebhookVerifier::read_head`] does the checks that need only the headers; [`WebhookVerifier::verify`] then checks the body.
 
+use hex::FromHex;
+
 #[cfg(test)]
 mod tests;
 
@@ -202,11 +204,5 @@ fn seconds(text: &[u8]) -> Result<u64, SignatureRefusal> {
 }
 
 fn from_hex(text: &[u8]) -> Option<Signature> {
-    let text: &[u8; 64] = text.try_into().ok()?;
-    let digit = |at: usize| char::from(text[at]).to_digit(16);
-    let mut signature = [0; 32];
-    for (at, byte) in signature.iter_mut().enumerate() {
-        *byte = (digit(2 * at)? << 4 | digit(2 * at + 1)?) as u8;
-    }
-    Some(signature)
+    Signature::from_hex(text).ok()
 }

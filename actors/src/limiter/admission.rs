@@ -8,12 +8,12 @@ use super::{
     LimitCheck, Limiter,
     bucket::BucketState,
     cell::BucketCell,
-    decision::{Decision, LimitVerdict},
-    inline_list::InlineList,
+    decision::{Decision, LimitVerdict, PerLimit},
     key::KeyHash,
     policy::CounterStripe,
     table::AssignedCell,
 };
+use smallvec::smallvec;
 use std::{sync::atomic::Ordering::Relaxed, time::Instant};
 
 impl Limiter {
@@ -35,7 +35,7 @@ impl Limiter {
     /// What [`Limiter::admit`] would return, without taking or counting anything.
     pub fn peek(&self, checks: &[LimitCheck<'_>], now: Instant) -> Decision {
         let now = self.clock.ticks(now);
-        let mut verdicts = InlineList::new();
+        let mut verdicts = PerLimit::new();
         for check in checks {
             verdicts.push(self.peek_one(check, now));
         }
@@ -52,7 +52,7 @@ impl Limiter {
             self.count_refused(check, receipt.cell);
             check.count_refused();
         }
-        Decision::new(verdict.can_pass(), InlineList::one(verdict))
+        Decision::new(verdict.can_pass(), smallvec![verdict])
     }
 
     fn admit_all(&self, checks: &[LimitCheck<'_>], now: u64) -> Decision {
@@ -84,12 +84,12 @@ impl Limiter {
 
     /// Takes a request's tokens from every limit that has enough. If a limit has too few and is not in shadow (dry-run) mode, it takes
     /// nothing and counts the refusal.
-    fn take_all<'a>(&'a self, checks: &[LimitCheck<'a>], now: u64) -> (InlineList<(LimitCheck<'a>, Receipt<'a>)>, Decision) {
-        let mut verdicts = InlineList::new();
+    fn take_all<'a>(&'a self, checks: &[LimitCheck<'a>], now: u64) -> (PerLimit<(LimitCheck<'a>, Receipt<'a>)>, Decision) {
+        let mut verdicts = PerLimit::new();
         for check in checks {
             verdicts.push(self.peek_one(check, now));
         }
-        let mut taken = InlineList::new();
+        let mut taken = PerLimit::new();
         let granted = verdicts.iter().all(LimitVerdict::can_pass) && self.take_each(checks, &mut verdicts, &mut taken, now);
         for (check, _) in checks.iter().zip(verdicts.iter()).filter(|(_, verdict)| !verdict.granted()) {
             check.count_refused();
@@ -110,8 +110,8 @@ impl Limiter {
     fn take_each<'a>(
         &'a self,
         checks: &[LimitCheck<'a>],
-        verdicts: &mut InlineList<LimitVerdict>,
-        taken: &mut InlineList<(LimitCheck<'a>, Receipt<'a>)>,
+        verdicts: &mut PerLimit<LimitVerdict>,
+        taken: &mut PerLimit<(LimitCheck<'a>, Receipt<'a>)>,
         now: u64,
     ) -> bool {
         for (check, verdict) in checks.iter().zip(verdicts.iter_mut()).filter(|(_, verdict)| verdict.granted()) {
@@ -123,7 +123,7 @@ impl Limiter {
             }
             *verdict = verdict_now;
             if !verdict_now.can_pass() {
-                for (check, receipt) in std::mem::replace(taken, InlineList::new()).iter().rev() {
+                for (check, receipt) in std::mem::take(taken).iter().rev() {
                     receipt.give_back(check, now);
                 }
                 return false;
@@ -194,7 +194,7 @@ impl Limiter {
 /// admitted; [`cancel`](Self::cancel) gives them back.
 pub struct TokenReservation<'a> {
     limiter: &'a Limiter,
-    taken: InlineList<(LimitCheck<'a>, Receipt<'a>)>,
+    taken: PerLimit<(LimitCheck<'a>, Receipt<'a>)>,
     decision: Decision,
 }
 
@@ -206,7 +206,7 @@ impl TokenReservation<'_> {
     /// Gives the tokens back, because something else has refused the request.
     pub fn cancel(mut self, now: Instant) {
         let now = self.limiter.clock.ticks(now);
-        for (check, receipt) in std::mem::replace(&mut self.taken, InlineList::new()).iter().rev() {
+        for (check, receipt) in std::mem::take(&mut self.taken).iter().rev() {
             receipt.give_back(check, now);
         }
     }

@@ -2,16 +2,19 @@
 
 use super::{
     bucket::{BucketRule, duration, ticks},
-    inline_list::InlineList,
     policy::LimitPolicy,
 };
+use smallvec::SmallVec;
 use std::{cmp::Reverse, time::Duration};
+
+/// A list with one entry for each limit of a request. Few requests have more than four limits, so it rarely allocates.
+pub(crate) type PerLimit<T> = SmallVec<[T; 4]>;
 
 /// The result for one request over all its limits.
 #[derive(Clone, Debug)]
 pub struct Decision {
     is_granted: bool,
-    verdicts: InlineList<LimitVerdict>,
+    verdicts: PerLimit<LimitVerdict>,
 }
 
 /// The result of one limit. Durations count from the instant at which the request was decided.
@@ -36,17 +39,14 @@ pub struct RemoteVerdict {
 }
 
 impl Decision {
-    pub(crate) fn new(granted: bool, verdicts: InlineList<LimitVerdict>) -> Self {
+    pub(crate) fn new(granted: bool, verdicts: PerLimit<LimitVerdict>) -> Self {
         Self { is_granted: granted, verdicts }
     }
 
     /// Combines the results of limits that were checked separately for one request. The caller has to make sure that either all limits were
     /// charged or none.
     pub fn from_verdicts(parts: impl Iterator<Item = LimitVerdict>) -> Self {
-        let mut verdicts = InlineList::new();
-        for verdict in parts {
-            verdicts.push(verdict);
-        }
+        let verdicts: PerLimit<_> = parts.collect();
         let granted = verdicts.iter().all(LimitVerdict::can_pass);
         Self { is_granted: granted, verdicts }
     }
@@ -66,7 +66,7 @@ impl Decision {
     /// are in shadow mode.
     pub fn tightest(&self) -> Option<usize> {
         // Most routes have one limit, and comparing costs divisions.
-        if let Some(only) = self.verdicts.only() {
+        if let [only] = self.verdicts.as_slice() {
             return (!only.is_shadow).then_some(0);
         }
         let enforced = self.verdicts.iter().enumerate().filter(|(_, verdict)| !verdict.is_shadow);

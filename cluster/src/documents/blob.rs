@@ -4,6 +4,7 @@
 use aws_lc_rs::digest;
 use bytes::Bytes;
 use config::DocumentContent;
+use hex::FromHex;
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use std::{collections::BTreeMap, fmt};
@@ -20,11 +21,7 @@ impl BlobId {
     }
 
     pub fn parse(text: &str) -> Option<Self> {
-        if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return None;
-        }
-        let half = |digits: &str| u128::from_str_radix(digits, 16).ok().map(u128::to_be_bytes);
-        [half(&text[..32])?, half(&text[32..])?].as_flattened().try_into().ok().map(Self)
+        FromHex::from_hex(text).ok().map(Self)
     }
 
     /// Returns the first digits of the hash, which operators see as the name of a configuration revision.
@@ -35,7 +32,7 @@ impl BlobId {
 
 impl fmt::Display for BlobId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.as_chunks::<16>().0.iter().try_for_each(|half| write!(f, "{:032x}", u128::from_be_bytes(*half)))
+        f.write_str(&hex::encode(self.0))
     }
 }
 

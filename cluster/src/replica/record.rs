@@ -3,6 +3,7 @@
 use crate::hybrid_clock::Hlc;
 use aws_lc_rs::digest;
 use bytes::Bytes;
+use hex::FromHex;
 use prost::Message;
 use proto::records;
 use serde::Deserialize;
@@ -114,8 +115,7 @@ impl RecordId {
     }
 
     pub fn parse(text: &str) -> Option<Self> {
-        let plain = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        plain.then(|| u128::from_str_radix(text, 16).ok()).flatten().map(|bits| Self(bits.to_be_bytes()))
+        FromHex::from_hex(text).ok().map(Self)
     }
 }
 

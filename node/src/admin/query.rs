@@ -82,11 +82,7 @@ impl PageRequest {
 
     /// The cursor of the page that starts after this id. It is opaque to callers.
     pub(super) fn encode_cursor(after: &str) -> String {
-        use std::fmt::Write;
-        after.bytes().fold(String::with_capacity(after.len() * 2), |mut cursor, byte| {
-            write!(cursor, "{byte:02x}").expect("writing to a string cannot fail");
-            cursor
-        })
+        hex::encode(after)
     }
 }
 
@@ -337,13 +333,10 @@ fn shortened(name: &str) -> Cow<'_, str> {
 }
 
 fn decode_cursor(cursor: &str) -> Option<String> {
-    let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
-    let pairs = cursor.as_bytes().chunks_exact(2);
-    if cursor.is_empty() || !pairs.remainder().is_empty() {
+    if cursor.is_empty() {
         return None;
     }
-    let bytes: Option<Vec<u8>> = pairs.map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect();
-    String::from_utf8(bytes?).ok()
+    String::from_utf8(hex::decode(cursor).ok()?).ok()
 }
 
 #[cfg(test)]

@@ -81,7 +81,7 @@ impl AuditTail {
 }
 
 fn hash(content: &[u8]) -> String {
-    digest::digest(&digest::SHA256, content).as_ref().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&digest::digest(&digest::SHA256, content).as_ref()[..16])
 }
 
 /// Returns this node's last audit log entry, from which the hash chain continues after a start.

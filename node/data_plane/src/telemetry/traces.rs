@@ -189,7 +189,7 @@ impl<const N: usize> Deref for HexText<N> {
 }
 
 /// Writes two hexadecimal digits into `text` for each byte, eight digits at a time. The length of `bytes` must be a multiple of four, and
-/// that of `text` twice as much.
+/// that of `text` twice as much. Each request id is written with this, and `hex` writes only two digits at a time.
 pub(super) fn write_hex(text: &mut [u8], bytes: &[u8]) {
     const EACH: u64 = u64::from_ne_bytes([1; 8]);
     for (digits, word) in text.as_chunks_mut::<8>().0.iter_mut().zip(bytes.as_chunks::<4>().0) {
@@ -203,7 +203,7 @@ pub(super) fn write_hex(text: &mut [u8], bytes: &[u8]) {
     }
 }
 
-/// Decodes hexadecimal digits into `bytes`. Accepts only lower case, as W3C Trace Context requires.
+/// Decodes hexadecimal digits into `bytes`. Accepts only lower case, as W3C Trace Context requires; `hex` accepts both cases.
 fn read_hex(bytes: &mut [u8], text: &[u8]) -> Option<()> {
     let digit = |digit: u8| match digit {
         b'0'..=b'9' => Some(digit - b'0'),

@@ -47,8 +47,8 @@ pub(crate) fn read_certificate(der: &[u8]) -> Option<ShownCertificate> {
     let text_of = |field| match field {
         CertificateField::Subject => distinguished_name(certificate.subject()),
         CertificateField::Issuer => distinguished_name(certificate.issuer()),
-        CertificateField::Serial => hex(&certificate.serial.to_bytes_be()).to_ascii_uppercase(),
-        CertificateField::Fingerprint => hex(digest::digest(&digest::SHA256, der).as_ref()),
+        CertificateField::Serial => hex::encode_upper(certificate.serial.to_bytes_be()),
+        CertificateField::Fingerprint => hex::encode(digest::digest(&digest::SHA256, der)),
         CertificateField::Der => BASE64_STANDARD.encode(der),
         CertificateField::CommonName | CertificateField::Dns | CertificateField::Uri | CertificateField::Email => String::new(),
     };
@@ -81,7 +81,7 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     // The RFC has no texts after a number.
     match text(attribute) {
         Some(value) if name != id => format!("{name}={}", escaped(&value)),
-        _ => format!("{name}=#{}", hex(&attribute.attr_value().to_der_vec().unwrap_or_default())),
+        _ => format!("{name}=#{}", hex::encode(attribute.attr_value().to_der_vec().unwrap_or_default())),
     }
 }
 
@@ -107,10 +107,6 @@ fn escaped(value: &str) -> String {
         _ => format!("\\{byte:02X}"),
     };
     value.bytes().enumerate().map(one).collect()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
 #[cfg(test)]

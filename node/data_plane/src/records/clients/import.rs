@@ -9,6 +9,7 @@
 //! keeps its record.
 
 use api::clients::import::IMPORTED_AT_ONCE;
+use hex::FromHex;
 
 use super::{
     CLIENT_NUMBERS_MAX, ChangeContext, ChangeError, NOTE_MAX, client_for, client_record_id, find_key, last_revoked, list, name, reference,
@@ -364,12 +365,7 @@ fn refusal(report: &ImportedKeyReport) -> Option<&str> {
 }
 
 fn sha256(digits: &str) -> Result<[u8; 32], ChangeError> {
-    let pairs = digits.as_bytes().as_chunks::<2>().0.iter().map(|pair| {
-        let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
-        Some(digit(pair[0])? << 4 | digit(pair[1])?)
-    });
-    let bytes = if digits.len() == 64 { pairs.collect::<Option<Vec<u8>>>().and_then(|bytes| bytes.try_into().ok()) } else { None };
-    bytes.ok_or_else(|| ChangeError::Invalid("`sha256` has 64 hexadecimal digits".into()))
+    FromHex::from_hex(digits).map_err(|_| ChangeError::Invalid("`sha256` has 64 hexadecimal digits".into()))
 }
 
 #[cfg(test)]

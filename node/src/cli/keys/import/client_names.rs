@@ -3,7 +3,7 @@
 //! Client names are used in headers and paths, so unsuitable characters become `-`. If the result is empty or belongs to another client, a
 //! hash of the original name is appended.
 
-use super::row::{KeyRow, hex};
+use super::row::KeyRow;
 use api::clients::import::ClientState;
 use aws_lc_rs::digest;
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ impl SourceName {
         let words: Vec<&str> = name.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
         let mut stem = if words.is_empty() { "client".to_string() } else { words.join("-") };
         stem.truncate(NAME_MAX - 2 * HASH_BYTES - 1);
-        let hash = hex(&digest::digest(&digest::SHA256, identity).as_ref()[..HASH_BYTES]);
+        let hash = hex::encode(&digest::digest(&digest::SHA256, identity).as_ref()[..HASH_BYTES]);
         let written = name.chars().take(NOTE_MAX).map(|letter| if letter.is_control() { char::REPLACEMENT_CHARACTER } else { letter });
         Self { written: written.collect(), hashed: format!("{}-{hash}", stem.trim_end_matches('-')) }
     }

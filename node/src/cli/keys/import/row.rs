@@ -137,7 +137,7 @@ impl KeyRow {
         let (sha256, length) = match (filled(Column::Key), filled(Column::Sha256)) {
             (Some(key), _) => {
                 check_key(&key.text).map_err(|why| problem(Some(key.name), why))?;
-                (hex(digest::digest(&digest::SHA256, key.text.as_bytes()).as_ref()), Some(key.text.len()))
+                (hex::encode(digest::digest(&digest::SHA256, key.text.as_bytes())), Some(key.text.len()))
             }
             (None, Some(hash)) => (
                 read_sha256(&hash.text)
@@ -239,11 +239,7 @@ fn read_sha256(text: &str) -> Option<String> {
     if text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Some(text.to_ascii_lowercase());
     }
-    BASE64.decode(text.trim_end_matches('=')).ok().filter(|bytes| bytes.len() == 32).map(|bytes| hex(&bytes))
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    BASE64.decode(text.trim_end_matches('=')).ok().filter(|bytes| bytes.len() == 32).map(hex::encode)
 }
 
 fn words(text: &str) -> Vec<String> {

@@ -6,7 +6,7 @@
 use super::{
     ClusterNode, PAGE_PREFIX,
     differing_peers::Compared,
-    pages::{ASKED_MAX, big_endian, decode_hashes, decode_versions, hex},
+    pages::{ASKED_MAX, big_endian, decode_hashes, decode_versions},
 };
 use crate::records::{BatchResult, ReplicatedRecords};
 use bytes::Bytes;
@@ -137,7 +137,7 @@ impl Comparison<'_> {
 
     async fn fetch(&mut self, page: &str, of: &[u8]) -> Result<Bytes, String> {
         let path = format!("{PAGE_PREFIX}{}", self.pace.path(page, self.peer.protocol));
-        let ask = AskRequest { to: self.peer.node.to_string(), path, query: hex(of), hops_left: 0 };
+        let ask = AskRequest { to: self.peer.node.to_string(), path, query: hex::encode(of), hops_left: 0 };
         let asked = self.node.world.now();
         match self.node.peers.ask(&self.peer.node, ask).await {
             Ok(AskReply { status: 200, body, .. }) => {

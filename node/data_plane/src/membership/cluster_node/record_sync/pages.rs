@@ -9,7 +9,7 @@ use cluster::{
     replica::{BRANCHES, RecordId},
     transfer_pace::TransferPace,
 };
-use std::{collections::BTreeSet, fmt::Write as _, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// The largest reply to a peer that lists the versions of replicated records, in bytes.
 const VERSIONS_MAX: usize = 2 << 20;
@@ -21,7 +21,7 @@ pub(super) const ASKED_MAX: usize = 256;
 pub(in super::super) async fn page(records: &Arc<ReplicatedRecords>, world: &dyn World, page: &str, of: &str) -> Option<Bytes> {
     let records = records.clone();
     let page = page.to_string();
-    let of = unhex(of)?;
+    let of = hex::decode(of).ok()?;
     offload_in_order(world, WorkQueue::Records, move || answer(&records, &page, &of)).await
 }
 
@@ -78,31 +78,4 @@ pub(super) fn decode_hashes(bytes: &[u8]) -> Vec<u128> {
 
 pub(super) fn big_endian(leaves: &[u16]) -> Vec<u8> {
     leaves.iter().flat_map(|leaf| leaf.to_be_bytes()).collect()
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string takes whatever is written");
-        text
-    })
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    rest.is_empty().then(|| pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()).flatten()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    proptest! {
-        #[test]
-        fn hexadecimal_text_is_decoded_to_the_same_bytes(bytes: Vec<u8>, text in ".{0,40}") {
-            prop_assert_eq!(unhex(&hex(&bytes)), Some(bytes));
-            let _ = unhex(&text);
-        }
-    }
 }

@@ -28,5 +28,3 @@ mod tests;
 mod token_records;
 pub mod token_verifier;
 pub mod webhook;
-
-pub use token_records::seconds as unix_seconds;

@@ -5,6 +5,7 @@
 //! always later than the one that it replaces. Wall clocks decide only between changes made without knowledge of each
 //! other.
 
+use config::unix_time;
 use std::{
     fmt,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -29,7 +30,7 @@ impl Hlc {
     }
 
     pub fn at(wall: SystemTime) -> Self {
-        let millis = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let millis = unix_time(wall).as_millis();
         Self(u64::try_from(millis).unwrap_or(u64::MAX).min(u64::MAX >> COUNTER) << COUNTER)
     }
 

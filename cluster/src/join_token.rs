@@ -10,7 +10,7 @@
 use crate::keyring::{KeyId, KeyPurpose, Keyring};
 use aws_lc_rs::{digest, hmac};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
-use config::{Secret, is_dns_label};
+use config::{Secret, is_dns_label, unix_seconds};
 use std::{
     fmt,
     str::FromStr,
@@ -89,14 +89,14 @@ impl JoinToken {
         signed.extend(key.to_bytes());
         signed.extend(grant.number.to_be_bytes());
         signed.extend(grant.authority.0);
-        signed.extend(seconds(grant.expires).to_be_bytes());
+        signed.extend(unix_seconds(grant.expires).to_be_bytes());
         signed.push(grant.role as u8);
         debug_assert!(is_dns_label(&grant.region), "a region is a label");
         signed.push(grant.region.len() as u8);
         signed.extend(grant.region.as_bytes());
         let signature = hmac::sign(&signing(keyring, key).expect("the key in use is held"), &signed);
         signed.extend(signature.as_ref());
-        let grant = JoinGrant { expires: UNIX_EPOCH + Duration::from_secs(seconds(grant.expires)), ..grant };
+        let grant = JoinGrant { expires: UNIX_EPOCH + Duration::from_secs(unix_seconds(grant.expires)), ..grant };
         Self { grant, key, signed: signed.into() }
     }
 
@@ -123,10 +123,6 @@ impl JoinToken {
     pub fn reveal(&self) -> Secret {
         Secret::new(format!("{PREFIX}{}", BASE64.encode(&self.signed)))
     }
-}
-
-fn seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 fn signing(keyring: &Keyring, id: KeyId) -> Option<hmac::Key> {

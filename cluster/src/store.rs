@@ -27,6 +27,7 @@ pub use record_store::{LoadedExtras, RECORDS_FILE, RecordStore};
 
 use crate::{Disk, DiskFile, keyring::SecretKey, lock};
 use aws_lc_rs::digest;
+use config::{unix_seconds, unix_time};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, io,
@@ -215,7 +216,7 @@ impl NodeStore {
     /// Records that the node has started. If its previous run did not end cleanly with [`Self::end_run`], returns when that run began.
     pub fn begin_run(&self, wall: SystemTime) -> Option<SystemTime> {
         let unended = self.read(RUN, |bytes| bytes.try_into().ok().map(u64::from_le_bytes)).filter(|seconds| *seconds > 0);
-        let seconds = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().max(1);
+        let seconds = unix_seconds(wall).max(1);
         // A failed write is repeated with the next one.
         let _ = self.write(RUN, seconds.to_le_bytes().to_vec());
         UNIX_EPOCH.checked_add(Duration::from_secs(unended?))
@@ -463,7 +464,7 @@ impl NodeStore {
 /// Returns a node's next generation, the number that identifies one run of the node. A number is never repeated if the clock is set back,
 /// and hardly ever after the loss of a disk.
 pub fn next_generation(stored: Option<u64>, wall: SystemTime) -> u64 {
-    let now = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    let now = unix_time(wall).as_millis();
     let now = u64::try_from(now).unwrap_or(u64::MAX);
     stored.map_or(now, |stored| now.max(stored.saturating_add(1)))
 }

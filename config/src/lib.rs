@@ -46,6 +46,7 @@ pub mod source_text;
 pub mod spelling;
 mod trespass;
 mod units;
+mod unix_time;
 mod value_template;
 mod vault_secret;
 
@@ -87,5 +88,6 @@ pub use source::{ConfigSource, OsSource};
 pub use source_text::{SourceLocation, strip_bom};
 pub use trespass::{trespasses, trespasses_of_undo};
 pub use units::{ByteSize, NO_TIMEOUT, Rate, Ratio, UnitError, format_duration, parse_duration};
+pub use unix_time::{unix_millis, unix_seconds, unix_time};
 pub use value_template::{HeaderEditValue, ValueTemplate, ValueTemplatePart};
 pub use vault_secret::VaultSecret;

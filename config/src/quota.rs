@@ -1,6 +1,6 @@
 //! Quotas such as `100000/month`, and their calendar windows, which follow the local time of a time zone.
 
-use crate::UnitError;
+use crate::{UnitError, unix_seconds};
 use jiff::{Timestamp, ToSpan, civil::Date};
 use serde::{Serialize, Serializer};
 use std::{
@@ -78,7 +78,7 @@ impl QuotaWindow {
 
     /// Returns the window that contains an instant. Its end is the start of the next window.
     pub fn range_at(self, zone: &TimeZone, wall: SystemTime) -> Range<SystemTime> {
-        let seconds = wall.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| i64::try_from(since.as_secs()).unwrap_or(i64::MAX));
+        let seconds = i64::try_from(unix_seconds(wall)).unwrap_or(i64::MAX);
         let instant = Timestamp::from_second(seconds.clamp(SECONDS_RANGE.start, SECONDS_RANGE.end - 1)).unwrap_or_default();
         let today = instant.to_zoned_datetime(zone.0.clone()).date();
         let (first, next) = match self {

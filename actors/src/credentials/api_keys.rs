@@ -27,7 +27,7 @@ use crate::credentials::{
     jwt::KeySet,
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_KEYS_GROUP, CLIENT_PROFILE_GROUP, ClientKeys,
-        ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP, UserPassword, from_json, unix_millis,
+        ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP, UserPassword, from_json,
     },
     shards::Shards,
     token_records::IssuedTokens,
@@ -40,7 +40,7 @@ use cluster::{
     lock,
     replica::{Record, RecordId, RecordKind},
 };
-use config::Secret;
+use config::{Secret, unix_millis};
 use imported::KeyShortcuts;
 use peppers::Pepper;
 use short_hash::ShortHash;

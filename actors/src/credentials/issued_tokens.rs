@@ -13,13 +13,11 @@ use crate::credentials::{
     claims::Claims,
     identity::Client,
     jwt::{CompactToken, TokenRefusal},
-    token_records::{
-        seconds,
-        signing_key::{choose_key, key_demand},
-    },
+    token_records::signing_key::{choose_key, key_demand},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL};
 use cluster::replica::{RecordId, RecordKind};
+use config::unix_seconds;
 use serde_json::{Value, json};
 use std::{
     sync::Arc,
@@ -67,7 +65,7 @@ impl ApiKeyRegistry {
         let keys = self.issued.keys.load();
         let key = choose_key(&keys, wall, |key| self.has_pepper(key.content.pepper.parse().ok()))?;
         let signer = key.signer(|pepper, sealed| self.unseal(pepper, sealed))?;
-        let now = seconds(wall);
+        let now = unix_seconds(wall);
         let mut claims = json!({
             "iss": content.issuer,
             "sub": content.client.name,
@@ -107,7 +105,7 @@ impl ApiKeyRegistry {
 
     /// Whether an issued token may still be used: it has not been revoked, and neither has its client.
     pub fn is_token_active(&self, token: &SignedToken, wall: SystemTime) -> bool {
-        token.expires > seconds(wall) && token.client.is_active() && !self.issued.revoked().contains_key(&token.id)
+        token.expires > unix_seconds(wall) && token.client.is_active() && !self.issued.revoked().contains_key(&token.id)
     }
 
     /// Returns the client that a verified token was issued to. Fails if the token is revoked, or if the client is deleted or disabled.

@@ -169,10 +169,6 @@ impl ApiKeyTerms {
     }
 }
 
-pub fn unix_millis(wall: SystemTime) -> u64 {
-    u64::try_from(wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
-}
-
 pub fn to_json(content: &impl Serialize) -> Bytes {
     serde_json::to_vec(content).expect("text, numbers and lists are JSON").into()
 }

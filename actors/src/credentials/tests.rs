@@ -106,7 +106,7 @@ fn a_new_key_signs_after_it_was_published_and_before_the_old_one_is_refused() {
     let base = key();
     let with_age = |name: &[u8], made: u64| {
         let mut content = serde_json::to_value(&base).expect("JSON");
-        content["made"] = json!(crate::credentials::record_content::unix_millis(wall(made)));
+        content["made"] = json!(config::unix_millis(wall(made)));
         let content = serde_json::from_value(content).expect("a key");
         Arc::new(SigningKey::new(RecordId::of(RecordKind::SIGNING_KEY, name), content))
     };

@@ -12,6 +12,7 @@ use cluster::{
     lock,
     replica::{Record, RecordId, RecordKind},
 };
+use config::unix_seconds;
 use serde_json::{Value, json};
 use signing_key::SigningKey;
 use std::{
@@ -20,7 +21,7 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
-    time::{SystemTime, UNIX_EPOCH},
+    time::SystemTime,
 };
 
 /// The number of the field group that holds the key in a signing key's replicated record.
@@ -59,7 +60,7 @@ impl IssuedTokens {
                 });
             }
             RecordKind::REVOKED_TOKEN => {
-                let at = seconds(record.stamp().wall_time());
+                let at = unix_seconds(record.stamp().wall_time());
                 self.revoked().insert(record.id, at);
                 if let Some(order) = from_json::<ForgetCommand>(record.content(1)) {
                     self.forgotten.add(order.forget);
@@ -73,7 +74,7 @@ impl IssuedTokens {
 
     /// Whether another token may be revoked.
     pub fn can_revoke(&self, wall: SystemTime) -> bool {
-        self.forget_revoked(seconds(wall), REVOKED_MAX);
+        self.forget_revoked(unix_seconds(wall), REVOKED_MAX);
         self.revoked().len() < REVOKED_MAX
     }
 
@@ -107,9 +108,4 @@ impl IssuedTokens {
     pub(super) fn revoked(&self) -> MutexGuard<'_, HashMap<RecordId, u64>> {
         lock(&self.revoked)
     }
-}
-
-/// Converts a wall-clock time to seconds since 1970.
-pub fn seconds(wall: SystemTime) -> u64 {
-    wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }

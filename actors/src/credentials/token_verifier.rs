@@ -19,11 +19,8 @@ use crate::credentials::{
 };
 use arc_swap::ArcSwapOption;
 use claim_checks::{check_claims, meant_for_another};
-use config::{ClaimNames, TokenPolicy};
-use std::{
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use config::{ClaimNames, TokenPolicy, unix_seconds};
+use std::{sync::Arc, time::SystemTime};
 use verified_tokens::VerifiedTokens;
 
 /// The most keys that are tried on a token that does not name its key.
@@ -123,7 +120,7 @@ impl TokenVerifier {
 
     /// Verifies a JWT and returns the identity of its caller.
     pub fn verify(&self, token: &[u8], wall: SystemTime) -> Result<Arc<Identity>, TokenRefusal> {
-        let now = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let now = unix_seconds(wall);
         let leeway = self.policy.leeway.as_secs();
         self.follow_records(wall);
         let keys = self.keys.load();

@@ -14,11 +14,11 @@ use base64::{
     Engine, alphabet,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
-use config::{SVIX_SIGNATURE, Secret, WebhookPolicy, WebhookSender};
+use config::{SVIX_SIGNATURE, Secret, WebhookPolicy, WebhookSender, unix_seconds};
 use http::{HeaderMap, HeaderName};
 use std::{
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 /// A base64 decoder as lenient as the senders' own libraries: padding may be missing, and the spare bits of the last digit may be set.
@@ -84,7 +84,7 @@ impl WebhookVerifier {
             WebhookSender::Stripe => stripe(value)?,
             WebhookSender::Standard => standard(value, headers)?,
         };
-        let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let now = unix_seconds(now);
         match now.abs_diff(time) {
             apart if apart <= self.tolerance.as_secs() => Ok(head),
             apart if time < now => Err(SignatureRefusal::TooOld(apart)),

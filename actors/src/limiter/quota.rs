@@ -21,7 +21,7 @@ use cluster::{
     limits::{LimitKey, QuotaAccount, QuotaLedger, WindowStart},
     lock,
 };
-use config::{Limit, LimitName};
+use config::{Limit, LimitName, unix_millis, unix_seconds, unix_time};
 use std::{
     collections::BTreeMap,
     ops::Range,
@@ -118,13 +118,13 @@ impl CurrentWindow {
 
     fn advance(&self, window: &Range<SystemTime>, wall: SystemTime, now: u64) -> WindowClock {
         let current = self.load();
-        let mut begins = since_1970(window.start);
-        let mut until = since_1970(window.end);
+        let mut begins = unix_seconds(window.start);
+        let mut until = unix_seconds(window.end);
         let correction_max = CORRECTION_MAX.min(Duration::from_secs(until.saturating_sub(begins)));
-        if begins < current.begins && since_1970(wall + correction_max) >= current.begins {
+        if begins < current.begins && unix_seconds(wall + correction_max) >= current.begins {
             (begins, until) = (current.begins, current.until);
         }
-        let left = Duration::from_secs(until).saturating_sub(wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());
+        let left = Duration::from_secs(until).saturating_sub(unix_time(wall));
         let ends = now.saturating_add(ticks(left));
         // A cell is reclaimed once its clock has passed, so the window has to end before that.
         let next = if begins == current.begins && ends <= current.frozen_tick {
@@ -216,11 +216,6 @@ pub(super) fn state_name(limit: &Limit) -> LimitName {
     }
 }
 
-/// Converts a wall-clock time to whole seconds since 1970.
-fn since_1970(instant: SystemTime) -> u64 {
-    instant.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
-}
-
 impl QuotaCounters {
     pub(super) fn new(capacity: usize, idle: u64) -> Self {
         let ledgers = (0..SHARDS).map(|_| Mutex::default()).collect();
@@ -308,11 +303,11 @@ impl Limiter {
     /// It is later than that of any reset this node knows of.
     pub fn reset_key(&self, policy: &LimitPolicy, key: KeyHash, wall: SystemTime, now: Instant) -> WindowStart {
         let limit_key = self.limit_key(policy, key);
-        let since_1970 = wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let since_1970 = unix_time(wall);
         let latest = self.recent_resets.latest_stamp(&limit_key).map_or(0, |latest| latest + 1);
         if !policy.is_quota() {
             self.refill_bucket(key, now);
-            return WindowStart(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX).max(latest).max(1));
+            return WindowStart(unix_millis(wall).max(latest).max(1));
         }
         let window = policy.state().current_window.load();
         let mut window_start = WindowStart::after_reset(window.begins, since_1970.saturating_sub(Duration::from_secs(window.begins)));

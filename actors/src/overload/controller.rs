@@ -14,8 +14,8 @@ use super::{
     window::{Measurement, Window, approach, per_second},
 };
 use cluster::load::{COHORTS, LoadDecision, LoadLimit, LoadReport, ROUTES_MAX};
-use config::{LimitMode, OverloadPolicy};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use config::{LimitMode, OverloadPolicy, unix_seconds};
+use std::time::{Duration, SystemTime};
 
 /// The averaging period, in seconds, for the usual request rate and for the number of requests in flight that give no latency sample, such
 /// as long polls.
@@ -306,7 +306,7 @@ impl Controller {
             (self.limiting, self.wary_for) = (None, WARY_FOR);
             return None;
         }
-        let turn = tick.wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / TURN.as_secs();
+        let turn = unix_seconds(tick.wall) / TURN.as_secs();
         let (class, passing) = self.arrivals.divide(allowed, (turn * TURN_COHORTS) as usize % COHORTS);
         Some(LoadLimit {
             capacity: limiting.capacity() as f32,

@@ -1,13 +1,13 @@
 //! A node's table of bans. It also decides which version wins when two nodes have different versions of the same ban.
 
 use super::{BanKey, BanSubject, BanTime, millis, subject::with_wider};
-use config::{BAN_DURATION_MAX, BanRule};
+use config::{BAN_DURATION_MAX, BanRule, unix_millis};
 use proto::bans::{BanVersion, SavedBans, SentBan};
 use std::{
     collections::BTreeMap,
     ops::Bound::{Excluded, Unbounded},
     sync::Arc,
-    time::{Duration, Instant, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 /// The most bans in the table. Once it is reached, rules ban no further callers.
@@ -99,7 +99,7 @@ impl BanTable {
     }
 
     fn make(&mut self, key: BanKey, generation: u32, duration: Duration, reason: Option<Arc<str>>, time: BanTime) -> bool {
-        let ends_at_ms = millis((time.wall + duration).duration_since(UNIX_EPOCH).unwrap_or_default());
+        let ends_at_ms = unix_millis(time.wall + duration);
         let left_ms = millis(duration);
         let kept_ms = millis(duration + if generation > 0 { DECISION_KEPT } else { ENDED_KEPT });
         self.put(SentBan { key, version: BanVersion { generation, is_ban: true, ends_at_ms }, left_ms, kept_ms, reason }, time.now)
@@ -190,12 +190,12 @@ impl BanTable {
     }
 
     pub fn saved(&self, time: BanTime) -> SavedBans {
-        SavedBans { saved_at_ms: millis_since_1970(time), bans: self.changes(0, usize::MAX, time.now).0 }
+        SavedBans { saved_at_ms: unix_millis(time.wall), bans: self.changes(0, usize::MAX, time.now).0 }
     }
 
     /// Restores the bans that were saved before a restart, shortened by the time that has passed since. They are not reported as new.
     pub fn restore(&mut self, saved: SavedBans, time: BanTime) {
-        let passed = millis_since_1970(time).saturating_sub(saved.saved_at_ms);
+        let passed = unix_millis(time.wall).saturating_sub(saved.saved_at_ms);
         for ban in saved.bans.into_iter().filter(|ban| ban.kept_ms > passed) {
             self.merge(SentBan { left_ms: ban.left_ms.saturating_sub(passed), kept_ms: ban.kept_ms - passed, ..ban }, time.now);
         }
@@ -219,8 +219,4 @@ fn note_prefix(prefixes: &mut [u64; 2], subject: &BanSubject) {
         BanSubject::V6(_, prefix @ ..64) => prefixes[1] |= 1 << prefix,
         _ => {}
     }
-}
-
-fn millis_since_1970(time: BanTime) -> u64 {
-    millis(time.wall.duration_since(UNIX_EPOCH).unwrap_or_default())
 }

@@ -11,11 +11,8 @@ use super::{
     by_document::{ByDocument, PARTS},
 };
 use crate::hybrid_clock::Hlc;
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use config::unix_millis;
+use std::{collections::BTreeMap, sync::Arc, time::SystemTime};
 use units::Unit;
 
 /// The latest revision that each node has made of each configuration document.
@@ -250,7 +247,7 @@ impl Merged {
             document: document.into(),
             node: node.clone(),
             stamp: Hlc::after(self.heads.latest().map(|latest| Hlc::from_bits(latest.revision.stamp)), wall).to_bits(),
-            at_ms: wall.duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX)),
+            at_ms: unix_millis(wall),
             author: "".into(),
             message: String::new(),
             content: None,

@@ -5,6 +5,7 @@
 
 use super::{KEYS_MAX, KeyId, KeyPurpose, KeySet, Keyring, KeyringError, LockOuts, SecretKey};
 use crate::stable_hash;
+use config::unix_time;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -117,7 +118,7 @@ impl Keyring {
 
     fn raise_version(&mut self, purpose: KeyPurpose, steps: u64, wall: SystemTime) {
         let keys = self.ids(purpose).fold(self.active_key_id(purpose).0, |hash, id| hash.rotate_left(7) ^ id.0);
-        let now = wall.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
+        let now = unix_time(wall).as_millis() as u64;
         let version = &mut self.history.versions[purpose as usize];
         *version = Version { steps: version.steps.saturating_add(steps), at: now.max(version.at.saturating_add(1)), keys };
     }

@@ -5,10 +5,11 @@
 //! NTP: a delay makes the offset wrong by up to the same amount. A link to a failed node is reported as silent after one second, and closed
 //! after five.
 
+use config::unix_time;
 use proto::frame::Beat;
 use std::{
     collections::VecDeque,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime},
 };
 
 /// The number of recent heartbeats whose round trip and clock offset are kept.
@@ -126,7 +127,7 @@ fn micros(span: Duration) -> u64 {
 
 /// Returns a wall clock time in microseconds since 1970. Earlier times become zero.
 fn unix(wall: SystemTime) -> u64 {
-    wall.duration_since(UNIX_EPOCH).map_or(0, micros)
+    micros(unix_time(wall))
 }
 
 #[cfg(test)]
@@ -134,6 +135,7 @@ fn unix(wall: SystemTime) -> u64 {
 mod tests {
     use super::*;
     use proptest::{prelude::any, prop_assert, proptest};
+    use std::time::UNIX_EPOCH;
 
     const TIMEOUTS: SilenceTimeouts = SilenceTimeouts { silent: Duration::from_secs(1), dead: Duration::from_secs(5) };
 

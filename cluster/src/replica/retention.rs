@@ -8,6 +8,7 @@
 use super::{API_KEY_TERMS_GROUP, LOST_KEPT, LostEdit, Record, RecordGroup, RecordId, RecordKind, Replica};
 use crate::hybrid_clock::Hlc;
 use bytes::Bytes;
+use config::unix_seconds;
 use memchr::memmem;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -157,7 +158,7 @@ impl OldRevocation {
 
 /// The hours since 1970. [`Replica::remove_expired`] has something to do only when this changes.
 pub fn hour_of(wall: SystemTime) -> u64 {
-    wall.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() / HOUR)
+    unix_seconds(wall) / HOUR
 }
 
 fn is_hidden(record: &Record, now: SystemTime) -> bool {

@@ -1,13 +1,10 @@
 //! APIs with several versions.
 
-use crate::{HeaderEdits, RequestRewrite, ResponseRewrite, Route, SourceLocation};
+use crate::{HeaderEdits, RequestRewrite, ResponseRewrite, Route, SourceLocation, unix_seconds};
 use http::HeaderName;
 use jiff::Timestamp;
 use serde::{Serialize, Serializer};
-use std::{
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{sync::Arc, time::SystemTime};
 
 /// A versioned API as defined in `[api.NAME]`, independent of the routes that use it.
 #[derive(Clone, Debug, Serialize)]
@@ -39,7 +36,7 @@ pub struct ApiVersion {
 impl ApiVersion {
     /// Whether this API version is retired at `now`, so that its requests get 410.
     pub fn has_ended(&self, now: SystemTime) -> bool {
-        let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let now = unix_seconds(now);
         self.ends && self.sunset.is_some_and(|end| u64::try_from(end.as_second()).unwrap_or_default() <= now)
     }
 }

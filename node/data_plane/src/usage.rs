@@ -45,6 +45,7 @@ use bytes::Bytes;
 use caller_page::CallerPages;
 use catalog::Catalog;
 use cluster::{BoxFuture, WorkQueue, World, lock, offload_in_order};
+use config::unix_seconds;
 use copies::WantedFiles;
 use greatest_values::GreatestValues;
 use messages::{Question, UsageQuestion};
@@ -54,7 +55,6 @@ use std::{
     collections::BTreeMap,
     path::Path,
     sync::{Arc, Mutex},
-    time::UNIX_EPOCH,
 };
 use store::UsageStore;
 use tokio::sync::Notify;
@@ -149,7 +149,7 @@ impl Usage {
         };
         let state = Arc::new(tokio::sync::Mutex::new(state));
         Arc::new(Self {
-            started: world.wall_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+            started: unix_seconds(world.wall_time()),
             environment,
             state,
             wanted: Mutex::default(),
@@ -219,7 +219,7 @@ impl Usage {
 
     /// Returns the current time in seconds since 1970.
     pub fn now(&self) -> u64 {
-        self.environment.world.wall_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+        unix_seconds(self.environment.world.wall_time())
     }
 }
 

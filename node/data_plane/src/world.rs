@@ -29,6 +29,7 @@ use cluster::{
     BoxFuture, BoxStream, Disk, DiskFile, FileStamp, Listener, WorkQueue, World,
     dns::{DnsQuery, DnsResponse},
 };
+use config::unix_time;
 use std::{
     io::{self, Read as _, Write as _},
     net::SocketAddr,
@@ -40,7 +41,7 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
     thread,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime},
 };
 
 pub struct RealWorld {
@@ -372,7 +373,7 @@ fn unnamed_file(directory: &Path) -> io::Result<std::fs::File> {
 }
 
 fn stamp_of(meta: &std::fs::Metadata) -> io::Result<FileStamp> {
-    let modified = meta.modified()?.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
+    let modified = unix_time(meta.modified()?);
     let changed = Duration::new(meta.ctime().try_into().unwrap_or(0), meta.ctime_nsec().try_into().unwrap_or(0));
     Ok(FileStamp { modified, changed, length: meta.len(), identity: meta.ino() })
 }
@@ -382,6 +383,7 @@ mod tests {
     use super::*;
     use cluster::offload_in_order;
     use std::os::unix::fs::PermissionsExt;
+    use std::time::UNIX_EPOCH;
 
     fn mode(path: &Path) -> u32 {
         std::fs::metadata(path).expect("a file").permissions().mode() & 0o777

@@ -12,13 +12,12 @@ mod sessions;
 
 use self::sessions::SessionStore;
 use super::{AdminError, AdminRequest, AdminResult, Reply, pages::fields_of};
-use actors::credentials::record_content::unix_millis;
 use api::console::{
     CODE_SECONDS_MAX, ConsoleCode, ConsoleCodeRequest, ConsoleSession, ConsoleSessionChange, DemoRequest, DemoState, RedeemedCode,
 };
 use bytes::Bytes;
 use cluster::{World, lock};
-use config::AdminRole;
+use config::{AdminRole, unix_millis};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
 use std::{
     fmt,

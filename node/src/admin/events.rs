@@ -5,11 +5,11 @@
 //! together than this margin may have happened in the opposite order.
 
 use super::{AdminRequest, AdminResult, Reply};
-use actors::credentials::record_content::unix_millis;
 use api::{
     SilentMember,
     events::{ClusterEvent, ClusterEvents, EventClock, EventFacts, NodeEvent, NodeEvents},
 };
+use config::unix_millis;
 use data_plane::{
     membership::member_api::MemberAnswer,
     records::clients::format_date,

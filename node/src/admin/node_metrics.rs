@@ -6,7 +6,7 @@ use actors::{
     service::{EndpointVerdict, LEVELS_MAX, ServiceCounters},
 };
 use cluster::store::StoreError;
-use config::{Limit, LimitBackend, LimitScope};
+use config::{Limit, LimitBackend, LimitScope, unix_time};
 use data_plane::{
     live::snapshot::{LiveRoute, LiveService, Snapshot, differing},
     outbound::key_vault::SecretStatus,
@@ -21,7 +21,6 @@ use std::{
     cell::LazyCell,
     collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
-    time::UNIX_EPOCH,
 };
 
 /// The classes of actors, as metrics name them.
@@ -46,7 +45,7 @@ pub(crate) fn update_metrics(node: &Node) {
         node.telemetry.metrics.gauge(&CACHE_PURGE_COLLISIONS, &[]).set(node.cache.purge_collisions());
     }
     for status in node.acme.statuses() {
-        let ends = status.certificate.and_then(|(not_after, _)| not_after.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+        let ends = status.certificate.map(|(not_after, _)| unix_time(not_after)).unwrap_or_default();
         node.telemetry.metrics.gauge(&ACME_CERT_NOT_AFTER, &[&status.name]).set(ends.as_secs() as f64);
         node.telemetry.metrics.gauge(&ACME_FAILURES, &[&status.name]).set(f64::from(status.failures));
     }

@@ -2,11 +2,11 @@
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, reply::by_member};
 use crate::node::Node;
-use actors::credentials::record_content::unix_millis;
 use api::{
     ByMember,
     traffic::{NodeTraffic, RouteResponses},
 };
+use config::unix_millis;
 use data_plane::{
     live::snapshot::Snapshot,
     telemetry::{histogram::REQUEST_BOUNDS, metrics::RouteTotals, outcomes::OWN_PAGES},

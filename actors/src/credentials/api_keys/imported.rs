@@ -8,9 +8,10 @@
 //! After its first verification, an imported key is looked up by a shorter hash: see [`KeyShortcuts`].
 
 use super::{ApiKey, ApiKeyId, ApiKeyRegistry, Pepper, proof_content, shard_and_tag, short_hash::ShortHash, strip_bearer};
-use crate::credentials::record_content::{ApiKeyProof, unix_millis};
+use crate::credentials::record_content::ApiKeyProof;
 use aws_lc_rs::{constant_time::verify_slices_are_equal, digest, hmac};
 use cluster::{keyring::KeyId, replica::RecordId};
+use config::unix_millis;
 use std::{
     array,
     sync::{

@@ -1,6 +1,5 @@
 //! The keys that sign the cluster's JWTs: how they are stored, and how the active key is chosen.
 
-use crate::credentials::record_content::unix_millis;
 use aws_lc_rs::{
     encoding::AsDer,
     rand::SystemRandom,
@@ -12,6 +11,7 @@ use base64::{
     engine::general_purpose::{STANDARD_NO_PAD as BASE64, URL_SAFE_NO_PAD as BASE64URL},
 };
 use cluster::{keyring::KeyId, replica::RecordId};
+use config::unix_millis;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{

@@ -5,11 +5,11 @@ use super::{
     claim_checks::{TokenLifetime, check_audience, check_issuer},
     identity_of,
 };
-use crate::credentials::{api_keys::contains_api_key, claims::Claims, identity::Identity, token_records::seconds};
+use crate::credentials::{api_keys::contains_api_key, claims::Claims, identity::Identity};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use config::TokenPolicy;
+use config::{TokenPolicy, unix_seconds, unix_time};
 use serde_json::Value;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 /// The members in which issuers name the kind of a token: that of the RFC, of Ory Hydra and of Keycloak.
 const KIND_MEMBERS: [&str; 3] = ["token_type", "token_use", "typ"];
@@ -31,7 +31,7 @@ pub fn unverified_claims(token: &[u8]) -> Option<Claims> {
 /// Returns the time until `exp`, or `longest` if that is less.
 pub fn time_left(claims: &Claims, longest: Duration, wall: SystemTime) -> Duration {
     let Some(expires) = claims.get("exp").and_then(Value::as_f64) else { return longest };
-    Duration::from_secs(expires as u64).saturating_sub(wall.duration_since(UNIX_EPOCH).unwrap_or_default()).min(longest)
+    Duration::from_secs(expires as u64).saturating_sub(unix_time(wall)).min(longest)
 }
 
 /// Builds the caller's identity from the members of an answer that says `active`. All other members are optional.
@@ -41,7 +41,7 @@ pub fn identify(policy: &TokenPolicy, claims: Claims, wall: SystemTime) -> Resul
     }
     check_kind(policy, &claims)?;
     check_audience(policy, &claims)?;
-    TokenLifetime::of(&claims, true)?.check(seconds(wall), policy.leeway.as_secs())?;
+    TokenLifetime::of(&claims, true)?.check(unix_seconds(wall), policy.leeway.as_secs())?;
     Ok(identity_of(claims, &policy.claims, None))
 }
 

@@ -2,7 +2,7 @@ use super::*;
 use config::{Secret, TokenAlgorithm, TokenIssuer, TokenKeySource};
 use jsonwebtoken::{Algorithm, EncodingKey};
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 const SECRET: &str = "a secret of more than thirty-two bytes";
 const NOW: u64 = 1_800_000_000;

@@ -1,5 +1,6 @@
 use super::*;
 use WebhookSender::{GitHub, Shopify, Slack, Standard, Stripe};
+use std::time::UNIX_EPOCH;
 
 /// The example signature from GitHub's documentation.
 const BY_GITHUB: &str = "757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";

@@ -14,6 +14,7 @@ use crate::{
     telemetry::{metrics::ConnectionEnd, request_id::X_REQUEST_ID, unreadable_requests::UnreadableCause},
 };
 use bytes::Bytes;
+use config::unix_seconds;
 use h2::{
     Reason, RecvStream,
     server::{Connection, Handshake, SendResponse},
@@ -268,7 +269,7 @@ fn date(now: SystemTime) -> HeaderValue {
     thread_local! {
         static WRITTEN: RefCell<(u64, HeaderValue)> = const { RefCell::new((u64::MAX, HeaderValue::from_static(""))) };
     }
-    let second = now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    let second = unix_seconds(now);
     WRITTEN.with_borrow_mut(|(at, value)| {
         if *at != second {
             let text = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(second));

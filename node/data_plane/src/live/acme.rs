@@ -27,7 +27,7 @@ use cluster::{
     BoxFuture, lock, offload,
     replica::{Record, RecordId},
 };
-use config::AcmeConfig;
+use config::{AcmeConfig, unix_seconds};
 use std::{
     collections::BTreeMap,
     path::Path,
@@ -179,7 +179,7 @@ impl Acme {
     fn renewal_time(&self, config: &AcmeConfig, name: &str) -> Option<u64> {
         let (_, issued) = self.shown_from(config, name).filter(|(key, _)| self.records.unseal(key).is_some())?;
         let advised = self.state().advice.get(name).and_then(|advice| advice.renewal);
-        Some(schedule::renewal_time(seconds(issued.not_before), seconds(issued.not_after), advised))
+        Some(schedule::renewal_time(unix_seconds(issued.not_before), unix_seconds(issued.not_after), advised))
     }
 
     fn next_attempt(&self, config: &AcmeConfig, name: &str, attempt: &OrderAttempt) -> u64 {
@@ -200,7 +200,7 @@ impl Acme {
     }
 
     fn wall_seconds(&self) -> u64 {
-        seconds(self.records.wall())
+        unix_seconds(self.records.wall())
     }
 
     fn state(&self) -> MutexGuard<'_, AcmeState> {
@@ -216,10 +216,6 @@ fn settings_hash(config: &AcmeConfig) -> u64 {
         serde_json::json!([config.contact, config.ca.as_deref().map(Path::to_string_lossy), external]).to_string().as_bytes(),
     );
     hash.as_ref().first_chunk().copied().map_or(0, u32::from_le_bytes).into()
-}
-
-fn seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 fn time_of(seconds: u64) -> SystemTime {

@@ -9,7 +9,7 @@ use ::cluster::{
     join_token::AuthorityHash,
     store::{Credentials, RegionAuthority},
 };
-use config::Secret;
+use config::{Secret, unix_seconds};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
     GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, SanType,
@@ -18,7 +18,7 @@ use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, pem::PemObj
 use std::{
     fmt,
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -251,7 +251,7 @@ fn named(name: &str) -> DistinguishedName {
 
 /// Truncates a time to whole seconds, as certificates have them.
 pub(super) fn whole_seconds(wall: SystemTime) -> OffsetDateTime {
-    let seconds = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let seconds = unix_seconds(wall);
     let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
     OffsetDateTime::from_unix_timestamp(seconds).unwrap_or_else(|_| rcgen::date_time_ymd(9999, 12, 31))
 }

@@ -25,6 +25,7 @@ use ::cluster::{
     store::Credentials,
 };
 use arc_swap::ArcSwap;
+use config::unix_time;
 use expiring::ExpiringStream;
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
@@ -470,7 +471,7 @@ pub fn verify_chain(
 ) -> Result<(PeerIdentity, CertificateDer<'static>), PeerAuthError> {
     let chain = certificates(chain).ok_or(PeerAuthError::Nameless)?;
     let roots = roots(trusted).ok_or(PeerAuthError::OtherAuthority)?;
-    let now = UnixTime::since_unix_epoch(wall.duration_since(UNIX_EPOCH).unwrap_or_default());
+    let now = UnixTime::since_unix_epoch(unix_time(wall));
     let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
     verify(&chain[0], &chain[1..], &roots, now, &algorithms).map_err(|error| PeerAuthError::from_rustls(&error))?;
     Ok((names.identity(&chain[0])?, chain[0].clone()))

@@ -5,12 +5,12 @@ use crate::{
     outbound::upstream_credentials::{basic_authorization, encoded, post_form},
     protocol::tls::{ReadFile, TlsError, certified_key},
 };
-use actors::credentials::{token_verifier::ASSERTION_TYPE, unix_seconds};
+use actors::credentials::token_verifier::ASSERTION_TYPE;
 use aws_lc_rs::digest;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL};
 use bytes::Bytes;
 use cluster::{World, offload};
-use config::{ClientAssertion, ClientRegistration, Secret, SecretPlace};
+use config::{ClientAssertion, ClientRegistration, Secret, SecretPlace, unix_seconds};
 use http::{HeaderValue, Request, StatusCode, header};
 use http_body_util::Full;
 use rustls::{SignatureScheme, sign::Signer};

@@ -9,9 +9,10 @@ use super::{
 };
 use crate::telemetry::request_id::X_REQUEST_ID;
 use api::queues::{DeadLetter, QueueOrderResult};
+use config::unix_time;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::{io, sync::Arc, time::UNIX_EPOCH};
+use std::{io, sync::Arc};
 
 /// The most dead letters that one node lists.
 pub(crate) const LISTED_MAX: usize = 100;
@@ -143,7 +144,7 @@ pub(crate) fn describe_dead(letter: &Message) -> DeadLetter {
     DeadLetter {
         id: letter.envelope.id.to_string(),
         request_id: letter.headers.get(&X_REQUEST_ID).and_then(|id| id.to_str().ok()).map(String::from),
-        stored_ms: letter.envelope.stored.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64,
+        stored_ms: unix_time(letter.envelope.stored).as_millis() as u64,
         method: letter.method.to_string(),
         path: letter.target.path().chars().take(200).collect(),
         bytes: letter.body.len(),

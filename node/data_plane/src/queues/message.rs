@@ -4,6 +4,7 @@
 //! method, the target, the raw query, and a name and a value for each header. An empty name ends the headers. The rest is the body.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use config::unix_time;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, uri::PathAndQuery};
 use std::{
     fmt,
@@ -76,7 +77,7 @@ impl Message {
         let Envelope { id, stored, group, affinity, fingerprint } = self.envelope;
         let mut out = Vec::with_capacity(self.body.len() + 512);
         out.put_u128_le(id.0);
-        out.put_u64_le(stored.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64);
+        out.put_u64_le(unix_time(stored).as_millis() as u64);
         for hash in [group, affinity] {
             out.put_u64_le(hash.map_or(0, NonZeroU64::get));
         }

@@ -12,10 +12,11 @@ use crate::{
     records::{ReplicatedRecords, clients::format_date},
     telemetry::access_log::{AccessLog, FIELD_MAX},
 };
-use actors::credentials::record_content::{from_json, to_json, unix_millis};
+use actors::credentials::record_content::{from_json, to_json};
 use api::auth::AuditLogEntry;
 use aws_lc_rs::digest;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind, Replica};
+use config::unix_millis;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::{

@@ -31,7 +31,7 @@ use actors::credentials::{
     api_keys::{ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV, client_record_id},
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, USER_PASSWORD_GROUP,
-        USER_TERMS_GROUP, UserPassword, UserTerms, from_json, to_json, unix_millis,
+        USER_TERMS_GROUP, UserPassword, UserTerms, from_json, to_json,
     },
 };
 use api::clients::{
@@ -40,6 +40,7 @@ use api::clients::{
 };
 use bytes::Bytes;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind, Replica};
+use config::unix_millis;
 use serde::Serialize;
 use serde_json::json;
 use std::{sync::Arc, time::Duration};

@@ -4,6 +4,7 @@ use super::{RecordWriteError, ReplicatedRecords};
 use actors::credentials::{forgotten::ForgetCommand, record_content::to_json, session::SessionMark};
 use bytes::Bytes;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind, RecordRefusal};
+use config::unix_time;
 use std::sync::Arc;
 
 impl ReplicatedRecords {
@@ -36,7 +37,7 @@ impl ReplicatedRecords {
             None => return Err(RecordWriteError::Refused(RecordRefusal::Full)),
         };
         // Only the record's stamp is read. Equal content would not be written, and a second logout would leave the stamp of the first.
-        let at = self.wall().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis();
+        let at = unix_time(self.wall()).as_millis();
         let groups = vec![(1, Bytes::from(format!("{{\"at_ms\":{at}}}")))];
         self.write(vec![RecordEdit {
             id: mark.record(provider),

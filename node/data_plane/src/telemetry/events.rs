@@ -7,6 +7,7 @@
 
 use super::log;
 use cluster::lock;
+use config::unix_time;
 use std::{
     collections::VecDeque,
     sync::{Mutex, MutexGuard},
@@ -118,7 +119,7 @@ impl EventLog {
         }
         let mut parts = self.parts();
         // Ids begin with the time, so that those of a restarted node are new.
-        let micros = event.at.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+        let micros = unix_time(event.at).as_micros();
         parts.last_id = (parts.last_id + 1).max(u64::try_from(micros).unwrap_or_default());
         let id = parts.last_id;
         let part = &mut parts.by_kind[event.kind as usize];

@@ -22,14 +22,11 @@ use crate::protocol::{
     tls::{ReadFile, SystemRoots, TlsError, UpstreamTls},
 };
 use bytes::Bytes;
-use config::{EndpointProtocol, GatewayConfig, OtlpCollector, OtlpConfig, OtlpProtocol, Ratio};
+use config::{EndpointProtocol, GatewayConfig, OtlpCollector, OtlpConfig, OtlpProtocol, Ratio, unix_time};
 use http::{HeaderMap, HeaderValue, Method, Request, header};
 use http_body_util::Full;
 use protobuf::{AttributeValue, attribute, bytes, message, message_head};
-use std::{
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{sync::Arc, time::SystemTime};
 
 /// The field of `ScopeSpans` that has the spans, and of `ScopeLogs` that has the log records.
 const ITEMS: u8 = 2;
@@ -191,5 +188,5 @@ fn resource(gateway: &GatewayConfig, config: &OtlpConfig) -> Vec<u8> {
 
 /// Converts a time to nanoseconds since 1970, as OTLP messages have it.
 fn nanos(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))
+    u64::try_from(unix_time(time).as_nanos()).unwrap_or(u64::MAX)
 }

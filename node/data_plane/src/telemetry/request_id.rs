@@ -3,11 +3,9 @@
 //! An id is a UUID of version 7 (RFC 9562). It begins with the time, so that ids sort in the order of requests. Only trusted proxies, and
 //! the callers of transparent routes, may set an id themselves.
 
+use config::unix_time;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use std::{
-    fmt,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{fmt, time::SystemTime};
 
 pub static X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
@@ -48,7 +46,7 @@ impl RequestId {
 
     /// Creates a request id, a UUID of version 7, from the time and the random bits in `chance`. A time before 1970 counts as 1970.
     pub fn new(wall: SystemTime, chance: [u64; 2]) -> Self {
-        let millis = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let millis = unix_time(wall).as_millis() as u64;
         let high = millis << 16 | 0x7000 | chance[0] & 0x0fff;
         let low = chance[1] >> 2 | 1 << 63;
         let mut digits = [0; 32];
@@ -100,6 +98,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use std::time::Duration;
+    use std::time::UNIX_EPOCH;
 
     const WALL: SystemTime = UNIX_EPOCH;
 

@@ -14,6 +14,7 @@ use crate::{
     },
     world::yielding,
 };
+use config::unix_seconds;
 use std::{
     collections::{BTreeMap, HashSet},
     hash::{BuildHasher as _, RandomState},
@@ -157,8 +158,7 @@ impl OpenFile {
     fn add_calls(&mut self, (api, version): &VersionName, caller: &str, calls: Calls) {
         let key = |caller: &str| rows::key(VERSIONS, &[&rows::stored_name(api), &rows::stored_name(version), &rows::stored_name(caller)]);
         let key = Some(key(caller)).filter(|own| self.has_room(2, own)).unwrap_or_else(|| key(""));
-        let seconds = |time: std::time::SystemTime| time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
-        rows::append(&mut self.rows, &key, &[calls.count, seconds(calls.last), rows::inverted(seconds(calls.first))]);
+        rows::append(&mut self.rows, &key, &[calls.count, unix_seconds(calls.last), rows::inverted(unix_seconds(calls.first))]);
     }
 
     /// Whether the usage file already has this row key, or can take it within the size limit `ROOM[kind]`. A new key that fits is counted

@@ -12,10 +12,11 @@ use super::{
 use crate::{telemetry::log, world::yielding};
 use actors::runtime::background_task::BackgroundTask;
 use cluster::BoxFuture;
+use config::unix_time;
 use serde_json::{Value, json};
 use std::{
     sync::Arc,
-    time::{Duration, Instant, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 use tokio::{
     sync::Notify,
@@ -145,7 +146,7 @@ impl Usage {
             })
             .await;
             recorded.notify_one();
-            let wall = self.environment.world.wall_time().duration_since(UNIX_EPOCH).unwrap_or_default();
+            let wall = unix_time(self.environment.world.wall_time());
             let passed = Duration::from_millis((wall.as_millis() % RECORD_INTERVAL.as_millis()) as u64);
             let _ = timeout(RECORD_INTERVAL - passed, self.environment.telemetry.usage.filling.notified()).await;
         }

@@ -2,6 +2,7 @@
 
 use crate::{admin::watch::rounded, node::Node};
 use api::outcomes::{SubjectKind, SubjectOutcomes};
+use config::unix_seconds;
 use data_plane::{
     live::snapshot::Snapshot,
     records::clients::format_date,
@@ -16,7 +17,7 @@ use std::{
     cmp::Reverse,
     collections::HashSet,
     sync::{Arc, atomic::Ordering::Relaxed},
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 /// The most subjects whose numbers a node hands on for the sum over the cluster.
@@ -33,7 +34,7 @@ const EXPLAINING: [ProblemKind; 4] =
     [ProblemKind::ServiceDown, ProblemKind::ServiceEmpty, ProblemKind::ServiceOverloaded, ProblemKind::CredentialsRefused];
 
 pub(super) fn current_minute(node: &Node) -> u64 {
-    node.world.wall_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / 60
+    unix_seconds(node.world.wall_time()) / 60
 }
 
 /// Returns the subjects that may have a problem in the sum over all nodes.

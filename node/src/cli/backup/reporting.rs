@@ -5,9 +5,10 @@ use crate::{
     backup_report::{self, BackupReport},
     cli::{CliContext, CliError, Exit, Terminal, configured_node::ConfiguredNode},
 };
+use config::unix_seconds;
 use std::{
     path::{Path, PathBuf},
-    time::{SystemTime, UNIX_EPOCH},
+    time::SystemTime,
 };
 
 pub(super) struct Reporter<'a> {
@@ -28,7 +29,7 @@ impl<'a> Reporter<'a> {
         let is_reported = is_scheduled || to != Path::new(STREAM);
         let state_dir = if is_reported { here.map(|here| here.directory.clone()).or_else(of_environment) } else { None };
         let to = std::path::absolute(to).unwrap_or_else(|_| to.into());
-        let blank = BackupReport { to, is_scheduled, every_s, since: seconds(context.world.wall_time()), ..BackupReport::default() };
+        let blank = BackupReport { to, is_scheduled, every_s, since: unix_seconds(context.world.wall_time()), ..BackupReport::default() };
         Self { state_dir, blank, accepts_loss: args.accept_loss, context }
     }
 
@@ -73,7 +74,7 @@ fn next_report(
     };
     Some(match result {
         None => report,
-        Some(Ok(made)) => BackupReport { made: Some(seconds(*made)), failure: None, loss: None, ..report },
+        Some(Ok(made)) => BackupReport { made: Some(unix_seconds(*made)), failure: None, loss: None, ..report },
         Some(Err(loss @ BackupFailure::Loss(_))) => BackupReport { loss: Some(loss.text()), ..report },
         Some(Err(failure)) => BackupReport { failure: Some(failure.text()), ..report },
     })
@@ -85,8 +86,4 @@ pub(super) fn forget(state_dir: &Path, context: &CliContext, terminal: &mut Term
     removed.map_err(|error| refused(format!("{} cannot be removed: {error}", file.display())))?;
     writeln!(terminal.err, "this node expects no backups any more; the existing ones stay")?;
     Ok(Exit::Ok)
-}
-
-fn seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }

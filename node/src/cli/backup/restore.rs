@@ -9,7 +9,7 @@ use ::cluster::{
     Disk,
     store::{BACKUP_MAX, Backup, BackupError, BackupLabel, NodeStore, RegionAuthority, StoreError},
 };
-use config::Secret;
+use config::{Secret, unix_seconds};
 use data_plane::{
     membership::{authority::CertificateSigner, region_secret::RegionSecret},
     usage::{self, HISTORY_FILE, History},
@@ -193,7 +193,7 @@ fn note_restore(backup: &mut Backup, label: &BackupLabel, (state_dir, node): (&P
         return backup.files.retain(|path, _| !Path::new(path).starts_with(usage::DIRECTORY) || !is_there(path));
     }
     let path = format!("{}/{HISTORY_FILE}", usage::DIRECTORY);
-    let now = context.world.wall_time().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
+    let now = unix_seconds(context.world.wall_time());
     let made = label.made.parse::<jiff::Timestamp>().map_or(now, |time| time.as_second().try_into().unwrap_or_default());
     let of_backup = backup.files.get(&path).and_then(|json| serde_json::from_slice(json).ok());
     let of_backup = of_backup.or_else(|| has_directory(backup, usage::DIRECTORY).then_some(History { began: made, doubts: Vec::new() }));

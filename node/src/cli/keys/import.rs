@@ -27,6 +27,7 @@ use api::clients::{
     import::{FoundClient, IMPORTED_AT_ONCE, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome, KeyToImport},
     keys::ApiKeyReport,
 };
+use config::unix_time;
 use http::Method;
 use serde::Serialize;
 use serde_json::json;
@@ -34,7 +35,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Read},
     path::{Path, PathBuf},
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 /// The most bytes of API keys in one import request, which is less than a node accepts.
@@ -200,7 +201,7 @@ fn read_file(file: &Path, context: &CliContext) -> io::Result<(Vec<u8>, Duration
     if content.len() as u64 > FILE_MAX {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is larger than 64 MiB"));
     }
-    Ok((content, context.world.wall_time().duration_since(UNIX_EPOCH).unwrap_or_default()))
+    Ok((content, unix_time(context.world.wall_time())))
 }
 
 fn refused(message: String, help: Option<&str>) -> CliError {

@@ -63,6 +63,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "vault_secret",
             "quota",
             "units",
+            "unix_time",
             "secret",
             "names",
             "spelling",

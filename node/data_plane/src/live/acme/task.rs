@@ -10,7 +10,7 @@ use super::{
     authority::Authority,
     order::Ordering,
     schedule::{self, ATTEMPT_MAX, OrderFailure},
-    seconds, settings_hash, time_of,
+    settings_hash, time_of,
 };
 use crate::{
     protocol::tls::{IssuedCertificate, TlsError},
@@ -21,7 +21,7 @@ use crate::{
     telemetry::events::{Event, EventKind},
 };
 use cluster::offload;
-use config::AcmeConfig;
+use config::{AcmeConfig, unix_seconds};
 use std::{
     hash::Hasher as _,
     sync::Arc,
@@ -137,7 +137,7 @@ impl Acme {
         }
         let failure = match self.order(config, name).await {
             Ok((certificate, issued)) => {
-                let lifetime = seconds(issued.not_after).saturating_sub(seconds(issued.not_before));
+                let lifetime = unix_seconds(issued.not_after).saturating_sub(unix_seconds(issued.not_before));
                 let done = schedule::succeeded(begun.by.clone(), lifetime, self.wall_seconds());
                 match self.store(id, vec![certificate.encoded(), done.encoded(), OpenOrder::default().encoded()]).await {
                     Ok(()) => return self.report("issued", name, format!("is issued, and valid until {}", format_date(issued.not_after))),

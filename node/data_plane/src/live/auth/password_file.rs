@@ -21,6 +21,7 @@ use actors::credentials::{
 use arc_swap::ArcSwapOption;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use cluster::{World, lock, offload};
+use config::unix_seconds;
 use password_hash::PasswordHash;
 use siphasher::sip128::{Hasher128, SipHasher24};
 use std::{
@@ -33,7 +34,7 @@ use std::{
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     thread,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime},
 };
 use tokio::sync::Semaphore;
 
@@ -160,7 +161,7 @@ impl PasswordFile {
     /// Checks a password against the remembered results. `None` if the password has to be hashed first.
     pub(crate) fn check_remembered(&self, login: &LoginAttempt, wall: SystemTime) -> Option<Result<Arc<Identity>, PasswordRefusal>> {
         let fingerprint = self.fingerprint(&login.text);
-        let now = seconds(wall);
+        let now = unix_seconds(wall);
         if let Some(user) = self.user(login.name())
             && let Some(verified) = &*user.verified.load()
             && verified.fingerprint == fingerprint
@@ -219,12 +220,12 @@ impl PasswordFile {
         let verified = if is_right { known } else { None };
         match verified {
             Some(user) => {
-                user.verified.store(Some(Arc::new(VerifiedPassword { fingerprint, used: AtomicU64::new(seconds(wall)) })));
+                user.verified.store(Some(Arc::new(VerifiedPassword { fingerprint, used: AtomicU64::new(unix_seconds(wall)) })));
                 throttle.record_success(&login.counted_name, login.from, now);
                 Ok(user.identity.clone())
             }
             None => {
-                self.remember_wrong(fingerprint, seconds(wall));
+                self.remember_wrong(fingerprint, unix_seconds(wall));
                 throttle.record_failure(&login.counted_name, login.from, now);
                 Err(PasswordRefusal::Wrong)
             }
@@ -318,10 +319,6 @@ fn decode_credentials(value: &[u8]) -> Option<(Vec<u8>, usize)> {
     let colon = text.iter().position(|byte| *byte == b':')?;
     // RFC 7617 excludes control characters, and hashes of C programs end at a zero.
     (!text.iter().any(u8::is_ascii_control)).then_some((text, colon))
-}
-
-fn seconds(wall: SystemTime) -> u64 {
-    wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 fn is_remembered(since: u64, now: u64) -> bool {

@@ -4,11 +4,11 @@
 
 use crate::protocol::tls::ReadFile;
 use actors::credentials::token_verifier::key_refresh::STALE_MAX;
-use config::ProviderName;
+use config::{ProviderName, unix_seconds};
 use serde::{Deserialize, Serialize};
 use std::{
     path::{Path, PathBuf},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 #[derive(Serialize, Deserialize)]
@@ -26,7 +26,7 @@ impl SavedKeys {
     }
 
     pub(super) fn encode(address: &str, key_set: &[u8], fetched: SystemTime) -> Vec<u8> {
-        let fetched_at = fetched.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let fetched_at = unix_seconds(fetched);
         let saved = Self { address: address.to_string(), fetched_at, key_set: String::from_utf8_lossy(key_set).into_owned() };
         serde_json::to_vec(&saved).expect("texts and a number are JSON")
     }
@@ -34,7 +34,7 @@ impl SavedKeys {
     /// Returns an issuer's saved JWKS and its age. `None` if the file is missing, damaged, too old, or for another URL.
     pub(super) fn read(file: &Path, address: &str, read: ReadFile<'_>, wall: SystemTime) -> Option<(Vec<u8>, Duration)> {
         let saved: Self = serde_json::from_slice(&crate::telemetry::log::saved_copy(file, read(file))?).ok()?;
-        let now = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let now = unix_seconds(wall);
         // A clock that was set back must not keep keys for longer.
         let age = Duration::from_secs(now.abs_diff(saved.fetched_at));
         (saved.address == address && age <= STALE_MAX).then(|| (saved.key_set.into_bytes(), age))
@@ -44,6 +44,7 @@ impl SavedKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::UNIX_EPOCH;
 
     #[test]
     fn saved_keys_count_for_a_day_and_only_for_their_address() {

@@ -22,7 +22,7 @@ use cluster::{
     peers::{self, PeerCallError, Reason},
     store::{Credentials, RegionAuthority},
 };
-use config::strip_bom;
+use config::{strip_bom, unix_seconds};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
@@ -32,7 +32,7 @@ use std::{
     path::PathBuf,
     pin::pin,
     sync::{Arc, MutexGuard, atomic::Ordering::Relaxed},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 /// How often a certificate request may be forwarded to a member that can sign.
@@ -318,7 +318,7 @@ impl ClusterNode {
             CertificateSource::Cluster(tls) => ("own", Some(tls.clone())),
             CertificateSource::External(tls) => ("outside", Some(tls.clone())),
         };
-        json!({ "by": kind, "not_after_s": tls.map(|tls| seconds(tls.validity().not_after)), "renewals": self.renewals() })
+        json!({ "by": kind, "not_after_s": tls.map(|tls| unix_seconds(tls.validity().not_after)), "renewals": self.renewals() })
     }
 
     /// Expiry of this node's certificate.
@@ -389,10 +389,6 @@ fn gist(line: &str) -> String {
     line.chars().filter(|c| !c.is_ascii_digit()).collect()
 }
 
-fn seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
-}
-
 fn expiry(tls: &TlsAuthenticator) -> String {
     format_date(tls.validity().not_after)
 }
@@ -407,6 +403,7 @@ fn format_date(time: SystemTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::UNIX_EPOCH;
 
     #[test]
     fn times_are_logged_as_dates() {

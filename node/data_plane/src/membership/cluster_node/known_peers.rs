@@ -11,9 +11,10 @@ use cluster::{
     offload,
     store::{KnownPeer, PEERS_MAX, StoreError},
 };
+use config::unix_time;
 use std::{
     sync::Arc,
-    time::{Duration, Instant, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 /// How often the known peers are saved to disk if there are new ones. It is short, because a node may stop soon after its start.
@@ -92,7 +93,7 @@ impl ClusterNode {
 
     /// Stores the live members. Returns false if there are none besides this node.
     async fn save_known_peers(&self, view: &ClusterView) -> bool {
-        let seen = self.world.wall_time().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
+        let seen = unix_time(self.world.wall_time()).as_millis() as u64;
         let peers: Vec<KnownPeer> = view
             .alive()
             .filter(|member| member.name != view.me)

@@ -12,7 +12,8 @@ use cluster::{
     peers::{FrameKind, RefusalCounters},
     visibility::{Visibility, VisibilityMatrix},
 };
-use std::{sync::atomic::Ordering::Relaxed, time::UNIX_EPOCH};
+use config::unix_seconds;
+use std::sync::atomic::Ordering::Relaxed;
 
 impl ClusterNode {
     /// Updates the metrics from counters that are kept elsewhere.
@@ -56,7 +57,7 @@ impl ClusterNode {
         metrics.gauge(&RATELIMIT_OWED, &[]).set(limit_counts.tokens_owed as f64);
 
         if let Some(ends) = self.certificate_ends() {
-            let seconds = ends.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+            let seconds = unix_seconds(ends);
             metrics.gauge(&CLUSTER_CERT_NOT_AFTER, &[]).set(seconds as f64);
         }
         metrics.counter(&CLUSTER_CERT_RENEWALS, &[]).raise_to(self.renewals());

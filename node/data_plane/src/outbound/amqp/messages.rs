@@ -2,6 +2,7 @@
 
 use crate::queues::BrokerMessage;
 use bytes::Bytes;
+use config::unix_time;
 use fe2o3_amqp::types::{
     messaging::{AmqpValue, ApplicationProperties, Body, Data, Header, Message, MessageId, Properties, annotations::OwnedKey},
     primitives::{SimpleValue, Timestamp, Value},
@@ -79,7 +80,7 @@ pub(super) fn annotated_time(message: &Message<AnyBody>, name: &str) -> Option<S
 }
 
 pub(super) fn timestamp(time: SystemTime) -> Timestamp {
-    Timestamp::from_milliseconds(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64)
+    Timestamp::from_milliseconds(unix_time(time).as_millis() as i64)
 }
 
 /// Converts an AMQP timestamp. Returns `None` for 0, which some clients write for a time that is not set.

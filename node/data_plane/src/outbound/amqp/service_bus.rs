@@ -11,7 +11,7 @@ use crate::outbound::upstream_credentials::TOKEN_WAIT;
 use aws_lc_rs::hmac;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use cluster::World;
-use config::{AmqpSignIn, Secret, percent};
+use config::{AmqpSignIn, Secret, percent, unix_seconds};
 use fe2o3_amqp::{
     link::delivery::DeliveryInfo,
     session::SessionHandle,
@@ -22,7 +22,7 @@ use fe2o3_amqp::{
     },
 };
 use fe2o3_amqp_management::{client::MgmtClient, error::Error as ManagementError, request::Request, response::Response};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::time::{sleep, timeout};
 
 /// The lifetime of a Service Bus SAS token, which is derived from a shared key. A new token is sent after a third of this time.
@@ -182,7 +182,7 @@ async fn attach(node: &str, session: &mut SessionHandle<()>, number: u64) -> Res
 /// Creates a SAS token. The key is used as a plain string, although it looks like Base64.
 fn shared_access_signature(audience: &str, name: &str, key: &Secret, ends: SystemTime) -> Secret {
     let resource = percent::encode(audience);
-    let ends = ends.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let ends = unix_seconds(ends);
     let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.reveal().as_bytes()), format!("{resource}\n{ends}").as_bytes());
     let signature = percent::encode(&BASE64_STANDARD.encode(signature));
     let name = percent::encode(name);

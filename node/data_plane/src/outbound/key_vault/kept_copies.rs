@@ -1,7 +1,7 @@
 //! Copies of Key Vault secrets in `state_dir`, which let a node start while the vault is down. Only the node's user can read the file.
 
 use cluster::Disk;
-use config::{Secret, VaultSecret};
+use config::{Secret, VaultSecret, unix_seconds};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -50,7 +50,7 @@ pub(super) fn read(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<(VaultSe
 
 pub(super) fn write(disk: &dyn Disk, directory: &Path, copies: Vec<(VaultSecret, SecretCopy)>) -> io::Result<()> {
     let stored = |(secret, SecretCopy { value, confirmed }): (VaultSecret, _)| {
-        let confirmed = confirmed.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().try_into().unwrap_or(u32::MAX);
+        let confirmed = unix_seconds(confirmed).try_into().unwrap_or(u32::MAX);
         (secret.to_string(), StoredCopy { value: value.reveal().to_string(), confirmed })
     };
     let stored = StoredCopies { format: FORMAT, secrets: copies.into_iter().map(stored).collect() };

@@ -2,9 +2,10 @@
 
 use super::{renewal::RetryAdvice, token_request::secret_value};
 use crate::{outbound::http_client::HttpResponse, protocol::field_values::retry_after};
+use config::unix_time;
 use http::{HeaderMap, HeaderValue};
 use serde_json::Value;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 /// The lifetime of a token whose response does not name one.
 const LIFETIME_DEFAULT: Duration = Duration::from_secs(300);
@@ -72,7 +73,7 @@ fn is_bearer(kind: &str) -> bool {
 /// the `expires_in` of the time of issue. App Service names only the date, and a date of 0 stands for none.
 pub(crate) fn lifetime(members: &Value, wall: SystemTime) -> Duration {
     let date = seconds(&members["expires_on"]).filter(|at| !at.is_zero());
-    let until_date = date.map(|at| at.saturating_sub(wall.duration_since(UNIX_EPOCH).unwrap_or_default()));
+    let until_date = date.map(|at| at.saturating_sub(unix_time(wall)));
     seconds(&members["expires_in"]).into_iter().chain(until_date).min().unwrap_or(LIFETIME_DEFAULT)
 }
 
@@ -106,6 +107,7 @@ mod tests {
     use http::StatusCode;
     use http::header;
     use serde_json::json;
+    use std::time::UNIX_EPOCH;
 
     fn response(status: u16, body: &str) -> HttpResponse {
         let status = StatusCode::from_u16(status).expect("a status");

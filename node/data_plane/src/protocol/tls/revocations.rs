@@ -4,6 +4,7 @@
 //! its next request.
 
 use super::{ReadFile, ServerTls, TlsError, instant};
+use config::unix_time;
 use rustls::{CertificateError, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime, pem::PemObject as _};
 use std::{
@@ -11,7 +12,7 @@ use std::{
     collections::HashSet,
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-    time::{SystemTime, UNIX_EPOCH},
+    time::SystemTime,
 };
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
@@ -72,7 +73,7 @@ pub(super) fn has_list(pem: &[u8]) -> bool {
 impl ServerTls {
     /// Keeps a chain that has been verified by these settings.
     pub(crate) fn verified_chain(&self, certificates: &[CertificateDer<'static>], wall: SystemTime) -> ClientChain {
-        let shown = UnixTime::since_unix_epoch(wall.duration_since(UNIX_EPOCH).unwrap_or_default());
+        let shown = UnixTime::since_unix_epoch(unix_time(wall));
         ClientChain { certificates: certificates.to_vec(), shown, passed: self.rules_number().into(), is_revoked: false.into() }
     }
 

@@ -11,12 +11,11 @@ use actors::credentials::{
     claims::Claims,
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, from_json, to_json,
-        unix_millis,
     },
 };
 use api::clients::keys::{ApiKeyReport, CreatedApiKey};
 use aws_lc_rs::digest;
-use config::{ACCOUNT_NAME_CLAIMS, AccountPolicy, TokenIssuer, entra_tenant};
+use config::{ACCOUNT_NAME_CLAIMS, AccountPolicy, TokenIssuer, entra_tenant, unix_millis};
 use std::sync::Arc;
 
 /// The most keys that one account gets within a day, because the record of a revoked key is kept for long.

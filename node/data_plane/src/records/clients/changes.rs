@@ -1,9 +1,9 @@
 //! Validates and applies the changes that an admin command may make to an API key or a client.
 
 use super::ChangeError;
-use actors::credentials::record_content::{ApiKeyTerms, ClientAttributes, ClientProfile, to_json, unix_millis};
+use actors::credentials::record_content::{ApiKeyTerms, ClientAttributes, ClientProfile, to_json};
 use api::clients::{ClientChange, keys::ApiKeyChange};
-use config::{is_attribute_name, parse_duration};
+use config::{is_attribute_name, parse_duration, unix_millis};
 use http::Method;
 use ipnet::IpNet;
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::SystemTime};

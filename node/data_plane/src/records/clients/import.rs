@@ -9,6 +9,7 @@
 //! keeps its record.
 
 use api::clients::import::IMPORTED_AT_ONCE;
+use config::unix_millis;
 use hex::FromHex;
 
 use super::{
@@ -20,7 +21,6 @@ use actors::credentials::{
     api_keys::{ApiKeyId, ImportedApiKey},
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, from_json, to_json,
-        unix_millis,
     },
 };
 use api::clients::import::{ClientState, FoundClient, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome, KeyToImport};

@@ -5,11 +5,10 @@ use super::{
     store_key, unready,
 };
 use crate::records::ReplicatedRecords;
-use actors::credentials::record_content::{
-    API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json, unix_millis,
-};
+use actors::credentials::record_content::{API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json};
 use api::clients::keys::{ApiKeyChange, CreatedApiKey, ReplacedApiKey};
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
+use config::unix_millis;
 use std::{sync::Arc, time::Duration};
 
 /// The label that a client secret has in its text where an API key names its environment (`ENV`). API keys may have this label too, so the

@@ -11,10 +11,11 @@ use super::{
 use crate::records::{ReplicatedRecords, passwords::PasswordUser};
 use actors::credentials::{
     api_keys::{ApiKeyId, OPERATOR_ENV},
-    record_content::{API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json, unix_millis},
+    record_content::{API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json},
 };
 use api::clients::keys::CreatedApiKey;
 use cluster::replica::{Record, RecordEdit, RecordId};
+use config::unix_millis;
 use std::time::{Duration, SystemTime};
 
 /// For how long a user's sign-in token for the admin API is valid.

@@ -25,12 +25,10 @@ use crate::{
 };
 use body::FileReader;
 use bytes::Bytes;
+use config::unix_time;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use lookup::{FileSearch, Found, OpenFile};
-use std::{
-    path::PathBuf,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{path::PathBuf, time::Duration};
 
 /// The timeout for opening a static file or reading a chunk of it, including the time spent queued behind other disk operations.
 const DISK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -112,7 +110,7 @@ async fn respond(
         allowances: snapshot.gateway.config.allowances.clone(),
         disk: context.world().disk(),
         now: context.started(),
-        wall: context.wall_time().duration_since(UNIX_EPOCH).unwrap_or_default(),
+        wall: unix_time(context.wall_time()),
     };
     let found = match search.find_cached() {
         Some(found) => found,

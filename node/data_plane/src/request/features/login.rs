@@ -23,8 +23,8 @@ use crate::{
         admit::{bans, identify::is_of_trusted_page},
     },
 };
-use actors::credentials::{session::SessionSeal, unix_seconds};
-use config::RoutingRequest;
+use actors::credentials::session::SessionSeal;
+use config::{RoutingRequest, unix_seconds};
 use http::{Method, header, request::Parts};
 use std::sync::Arc;
 

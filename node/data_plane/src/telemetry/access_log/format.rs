@@ -9,12 +9,12 @@ use super::{
     query::QueryRedaction,
 };
 use crate::protocol::json;
-use config::{AccessLogConfig, AccessLogFormat, LogField, LogPart, NodeConfig};
+use config::{AccessLogConfig, AccessLogFormat, LogField, LogPart, NodeConfig, unix_seconds};
 use http::HeaderName;
 use std::{
     borrow::Cow,
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 /// Characters that, like the space, count as column separators of a log line if its template has them outside quotation marks.
@@ -295,7 +295,7 @@ fn write_escaped(value: &[u8], separators: &[u8], out: &mut Vec<u8>) {
 /// Formats a time as in the Common Log Format: `24/Nov/2026:06:46:01 +0000`.
 fn common_log_time(wall: SystemTime) -> String {
     const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let seconds = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let seconds = unix_seconds(wall);
     let (year, month, day) = date(seconds / 86_400);
     format!("{day:02}/{}/{year}:{:02}:{:02}:{:02} +0000", MONTHS[month as usize - 1], seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
 }
@@ -303,6 +303,7 @@ fn common_log_time(wall: SystemTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::UNIX_EPOCH;
 
     #[test]
     fn the_time_is_that_of_the_common_log_format() {

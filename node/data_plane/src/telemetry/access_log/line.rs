@@ -19,13 +19,13 @@ use crate::{
     },
 };
 use actors::credentials::identity::Identity;
-use config::{AccessLogTarget, NodeConfig, OtlpConfig, Ratio, Revision, SourceLocation};
+use config::{AccessLogTarget, NodeConfig, OtlpConfig, Ratio, Revision, SourceLocation, unix_time};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use std::{
     borrow::Cow,
     net::IpAddr,
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 /// The longest value in a log line, in bytes. Longer values are truncated.
@@ -496,7 +496,7 @@ pub(super) fn millis(out: &mut Vec<u8>, key: &[u8], duration: Duration) {
 
 /// Appends a time in the form of RFC 3339, in UTC with milliseconds: `2026-11-24T06:46:01.123Z`. Times before 1970 become 1970.
 pub(crate) fn timestamp(out: &mut Vec<u8>, wall: SystemTime) {
-    let since = wall.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = unix_time(wall);
     let days = since.as_secs() / 86_400;
     let second = (since.as_secs() % 86_400) as u32;
     let (year, month, day) = date(days);

@@ -15,11 +15,12 @@ use crate::{
     protocol::{content_coding::ContentCoding, error_codes::REJECTION_CODES},
     telemetry::{histogram::Histogram, outcomes::CounterHandle, request_sample::SampleSlot},
 };
+use config::unix_seconds;
 use http::{Method, StatusCode};
 use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 /// The metrics of a route.
@@ -476,7 +477,7 @@ impl NodeMetrics {
 
     /// Sets the expiry of a certificate. A time before 1970 becomes 1970.
     pub fn set_certificate_expiry(&self, name: &str, not_after: SystemTime) {
-        let seconds = not_after.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let seconds = unix_seconds(not_after);
         self.metrics.gauge(&TLS_CERT_NOT_AFTER, &[name]).set(seconds as f64);
     }
 }

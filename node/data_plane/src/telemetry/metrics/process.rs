@@ -7,11 +7,9 @@ use super::{
     PROCESS_RESIDENT_MEMORY, PROCESS_START_TIME,
 };
 use cluster::Disk;
+use config::unix_time;
 use metrics::{Counter, Gauge};
-use std::{
-    path::Path,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{path::Path, time::SystemTime};
 
 #[derive(Debug)]
 pub struct ProcessMetrics {
@@ -22,7 +20,7 @@ pub struct ProcessMetrics {
 
 impl ProcessMetrics {
     pub fn new(metrics: &Metrics, started: SystemTime) -> Self {
-        let seconds = started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+        let seconds = unix_time(started).as_secs_f64();
         metrics.gauge(&PROCESS_START_TIME, &[]).set(seconds);
         Self {
             resident_memory: metrics.gauge(&PROCESS_RESIDENT_MEMORY, &[]).into_handle(),

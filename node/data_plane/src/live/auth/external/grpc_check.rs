@@ -6,14 +6,13 @@ use super::{
 };
 use crate::{live::auth::external::REFUSED_BY_SERVICE, outbound::http_client::HttpResponse};
 use bytes::Bytes;
-use config::ExternalAuthPolicy;
+use config::{ExternalAuthPolicy, unix_time};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use proto::external_auth::{
     AppendAction, AttributeContext, CheckRequest, DeniedHttpResponse, HeaderValueOption, OkHttpResponse,
     attribute_context::{Address, HttpRequest, Peer, Request as Received, SocketAddress, Timestamp},
     check_response::HttpResponse as Answer,
 };
-use std::time::{Duration, UNIX_EPOCH};
 
 pub(super) fn request(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> Request<Bytes> {
     let mut request = Request::new(proto::external_auth::encode(&check_request(policy, asked)));
@@ -27,7 +26,7 @@ pub(super) fn request(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'
 }
 
 fn check_request(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> CheckRequest {
-    let received = asked.received.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
+    let received = unix_time(asked.received);
     // The caller's port is unknown behind a proxy.
     let address = SocketAddress { address: asked.client_ip.to_string(), port_value: 0 };
     let http = HttpRequest {

@@ -3,7 +3,8 @@
 //! Issuers differ in how they refuse a refresh token: Dex says `invalid_request`, Auth0 answers 403, and Glewlwyd sends no body.
 
 use crate::outbound::upstream_credentials::token_lifetime;
-use actors::credentials::{session::Grant, unix_seconds};
+use actors::credentials::session::Grant;
+use config::unix_seconds;
 use http::StatusCode;
 use serde_json::{Value, json};
 use std::time::SystemTime;

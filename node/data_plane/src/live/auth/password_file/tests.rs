@@ -5,6 +5,7 @@ use std::{
     net::Ipv4Addr,
     pin::pin,
     task::{Context, Poll, Waker},
+    time::UNIX_EPOCH,
 };
 
 const NOW: SystemTime = UNIX_EPOCH;

@@ -6,9 +6,9 @@ use crate::{
     protocol::{field_values::seconds_rounded_up, json::decimal},
 };
 use actors::limiter::LimitVerdict;
-use config::LimitHeaderFormat;
+use config::{LimitHeaderFormat, unix_time};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 static RATELIMIT: HeaderName = HeaderName::from_static("ratelimit");
 static RATELIMIT_POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
@@ -47,7 +47,7 @@ impl RateLimitFields {
             headers.insert(name, value.into());
         }
         if let Some(LegacyFields { epoch, limit, remaining, wait }) = self.legacy {
-            let reset = if epoch { (began + wait).duration_since(UNIX_EPOCH).unwrap_or_default() } else { wait };
+            let reset = if epoch { unix_time(began + wait) } else { wait };
             headers.insert(&X_RATELIMIT_LIMIT, limit.into());
             headers.insert(&X_RATELIMIT_REMAINING, remaining.into());
             headers.insert(&X_RATELIMIT_RESET, seconds_rounded_up(reset).into());

@@ -3,9 +3,9 @@
 use super::{TokenRequest, TokenService, client_authentication::AuthenticatedClient, issuer, oauth_error::OAuthError};
 use actors::credentials::{claims::Claims, identity::Credential, token_verifier::CompactToken};
 use cluster::lock;
-use config::{TokenAlgorithm, TokensConfig};
+use config::{TokenAlgorithm, TokensConfig, unix_seconds};
 use serde_json::Value;
-use std::{collections::HashMap, sync::Mutex, time::UNIX_EPOCH};
+use std::{collections::HashMap, sync::Mutex};
 
 pub(super) const ALGORITHMS: [(&str, TokenAlgorithm); 5] = [
     ("RS256", TokenAlgorithm::Rs256),
@@ -63,7 +63,7 @@ pub(super) fn authenticate(
         return Err(wrong());
     }
     // From here on the client is proven, so it may learn what is wrong.
-    let now = service.world.wall_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let now = unix_seconds(service.world.wall_time());
     let expires = check_times(&parsed.claims, now)?;
     let issuer = issuer(config, &request.address);
     // Libraries name the issuer, the address of the tokens, or the one that they call.

@@ -18,11 +18,10 @@ use actors::credentials::{
     claims::Claims,
     session::{Browser, Session, SessionMark},
     token_verifier::TokenRefusal,
-    unix_seconds,
 };
 use bytes::Bytes;
 use cluster::{offload, replica::Record};
-use config::DONE_PLACEHOLDER;
+use config::{DONE_PLACEHOLDER, unix_seconds};
 use http::{Method, Response};
 use serde_json::Value;
 use std::sync::Arc;

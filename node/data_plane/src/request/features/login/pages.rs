@@ -15,11 +15,8 @@ use crate::{
     },
     telemetry::metrics::Unrouted,
 };
-use actors::credentials::{
-    session::{Browser, CallbackStep, PendingLogin, Session},
-    unix_seconds,
-};
-use config::{Importance, TokenIssuer};
+use actors::credentials::session::{Browser, CallbackStep, PendingLogin, Session};
+use config::{Importance, TokenIssuer, unix_seconds};
 use http::{HeaderValue, Method, Response, header};
 
 pub(super) const NO_KEYRING: &str = "the node has not got the keyring of its cluster yet";

@@ -12,9 +12,8 @@ use crate::{
 use actors::credentials::{
     identity::Identity,
     session::{Session, SessionFault, Standing},
-    unix_seconds,
 };
-use config::Route;
+use config::{Route, unix_seconds};
 use http::header;
 use std::{
     pin::Pin,

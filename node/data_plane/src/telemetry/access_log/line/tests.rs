@@ -9,7 +9,7 @@ use serde::{
     Deserialize, Deserializer,
     de::{IgnoredAny, MapAccess, Visitor},
 };
-use std::fmt;
+use std::{fmt, time::UNIX_EPOCH};
 
 /// All fields of a line, in order.
 const ORDER: [&str; 34] = [

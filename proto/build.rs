@@ -19,6 +19,7 @@ fn peers() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         // These messages carry a token, the cluster's secrets or a key, which must not be printable.
         .skip_debug(["EnrolRequest", "EnrolReply", "Signer"])
+        .enum_attribute("Refusal.Reason", "#[derive(strum::EnumCount, strum::VariantArray)]")
         .compile_fds(descriptors)?;
     Ok(())
 }

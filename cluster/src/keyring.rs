@@ -22,6 +22,7 @@ use config::Secret;
 use history::KeyringHistory;
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
+use strum::{EnumString, IntoStaticStr, VariantArray};
 
 /// The maximum number of keys for one purpose: the old key, the active one, and the next one.
 pub const KEYS_MAX: usize = 3;
@@ -38,7 +39,8 @@ pub struct Keyring {
 }
 
 /// What a secret key in the cluster's keyring is used for.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, EnumString, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum KeyPurpose {
     /// The secret key for hashing limit keys, so that all nodes agree on a key's bucket and callers cannot choose one.
     Hash,
@@ -203,7 +205,7 @@ impl Keyring {
     /// Whether this keyring holds every key of the other, whichever are active.
     pub fn includes(&self, other: &Self) -> bool {
         let held = |purpose| other.ids(purpose).all(|id| self.get(purpose, id).is_some());
-        [KeyPurpose::Hash, KeyPurpose::Pepper, KeyPurpose::Token].into_iter().all(held)
+        KeyPurpose::VARIANTS.iter().copied().all(held)
     }
 
     /// Whether all keys that only this keyring holds are newer than the keys that both hold. The other keyring then
@@ -216,7 +218,7 @@ impl Keyring {
             let newest = key_set.keys.iter().rposition(shared);
             key_set.keys.iter().enumerate().filter(|(_, key)| !shared(key)).all(|(at, _)| Some(at) > newest)
         };
-        KeyPurpose::ALL.into_iter().all(newer)
+        KeyPurpose::VARIANTS.iter().copied().all(newer)
     }
 
     /// The whole keyring as JSON, for a file or an authorised peer.
@@ -382,14 +384,8 @@ impl KeyId {
 }
 
 impl KeyPurpose {
-    pub const ALL: [Self; 3] = [Self::Hash, Self::Pepper, Self::Token];
-
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Hash => "hash",
-            Self::Pepper => "pepper",
-            Self::Token => "token",
-        }
+        self.into()
     }
 }
 
@@ -420,7 +416,7 @@ impl fmt::Debug for SecretKey {
 impl fmt::Debug for Keyring {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut map = f.debug_map();
-        for purpose in KeyPurpose::ALL {
+        for &purpose in KeyPurpose::VARIANTS {
             map.entry(&purpose, &self.ids(purpose).collect::<Vec<_>>());
         }
         map.finish()

@@ -11,6 +11,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+use strum::{IntoStaticStr, VariantArray};
 
 /// The longest name of a node, a region or a zone, in bytes.
 pub const NAME_MAX: usize = 63;
@@ -40,7 +41,8 @@ pub struct MemberInfo {
     pub health: BTreeMap<Arc<str>, ServiceHealth>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum MemberState {
     /// The member has not served requests yet.
     Joining,
@@ -53,12 +55,7 @@ pub enum MemberState {
 
 impl MemberState {
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Joining => "joining",
-            Self::Serving => "serving",
-            Self::Draining => "draining",
-            Self::Left => "left",
-        }
+        self.into()
     }
 }
 

@@ -10,12 +10,14 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::{fmt, sync::Arc};
+use strum::{EnumString, IntoStaticStr, VariantArray};
 
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 /// The placeholder file name in source locations of configuration that is translated from a Kubernetes object.
 pub const PART_FILE: &str = ":object";
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, EnumString, IntoStaticStr, VariantArray)]
+#[strum(ascii_case_insensitive)]
 pub enum ObjectKind {
     Namespace,
     Service,
@@ -26,44 +28,57 @@ pub enum ObjectKind {
     GatewayClass,
     Gateway,
     ListenerSet,
+    #[strum(serialize = "HTTPRoute")]
     HttpRoute,
+    #[strum(serialize = "GRPCRoute")]
     GrpcRoute,
     ReferenceGrant,
+    #[strum(serialize = "BackendTLSPolicy")]
     BackendTlsPolicy,
     /// A Kubernetes Event. shoal only writes Events and never reads them.
     Event,
 }
 
-/// The name, API version and plural resource name of each Kubernetes kind.
-const KINDS: [(ObjectKind, &str, &str, &str); 14] = [
-    (ObjectKind::Namespace, "Namespace", "v1", "namespaces"),
-    (ObjectKind::Service, "Service", "v1", "services"),
-    (ObjectKind::EndpointSlice, "EndpointSlice", "discovery.k8s.io/v1", "endpointslices"),
-    (ObjectKind::Secret, "Secret", "v1", "secrets"),
-    (ObjectKind::ConfigMap, "ConfigMap", "v1", "configmaps"),
-    (ObjectKind::Ingress, "Ingress", "networking.k8s.io/v1", "ingresses"),
-    (ObjectKind::GatewayClass, "GatewayClass", "gateway.networking.k8s.io/v1", "gatewayclasses"),
-    (ObjectKind::Gateway, "Gateway", "gateway.networking.k8s.io/v1", "gateways"),
-    (ObjectKind::ListenerSet, "ListenerSet", "gateway.networking.k8s.io/v1", "listenersets"),
-    (ObjectKind::HttpRoute, "HTTPRoute", "gateway.networking.k8s.io/v1", "httproutes"),
-    (ObjectKind::GrpcRoute, "GRPCRoute", "gateway.networking.k8s.io/v1", "grpcroutes"),
-    // Definitions from before v1.5 have no later version of it.
-    (ObjectKind::ReferenceGrant, "ReferenceGrant", "gateway.networking.k8s.io/v1beta1", "referencegrants"),
-    (ObjectKind::BackendTlsPolicy, "BackendTLSPolicy", "gateway.networking.k8s.io/v1", "backendtlspolicies"),
-    (ObjectKind::Event, "Event", "v1", "events"),
-];
-
 impl ObjectKind {
     pub fn name(self) -> &'static str {
-        KINDS[self as usize].1
+        self.into()
     }
 
     pub fn named(name: &str) -> Option<Self> {
-        KINDS.iter().find(|(_, own, ..)| own.eq_ignore_ascii_case(name)).map(|(kind, ..)| *kind)
+        name.parse().ok()
     }
 
     pub fn api_version(self) -> &'static str {
-        KINDS[self as usize].2
+        match self {
+            Self::Namespace | Self::Service | Self::Secret | Self::ConfigMap | Self::Event => "v1",
+            Self::EndpointSlice => "discovery.k8s.io/v1",
+            Self::Ingress => "networking.k8s.io/v1",
+            Self::GatewayClass | Self::Gateway | Self::ListenerSet | Self::HttpRoute | Self::GrpcRoute | Self::BackendTlsPolicy => {
+                "gateway.networking.k8s.io/v1"
+            }
+            // Definitions from before v1.5 have no later version of it.
+            Self::ReferenceGrant => "gateway.networking.k8s.io/v1beta1",
+        }
+    }
+
+    /// Returns the name of this kind's resources in API paths.
+    fn plural(self) -> &'static str {
+        match self {
+            Self::Namespace => "namespaces",
+            Self::Service => "services",
+            Self::EndpointSlice => "endpointslices",
+            Self::Secret => "secrets",
+            Self::ConfigMap => "configmaps",
+            Self::Ingress => "ingresses",
+            Self::GatewayClass => "gatewayclasses",
+            Self::Gateway => "gateways",
+            Self::ListenerSet => "listenersets",
+            Self::HttpRoute => "httproutes",
+            Self::GrpcRoute => "grpcroutes",
+            Self::ReferenceGrant => "referencegrants",
+            Self::BackendTlsPolicy => "backendtlspolicies",
+            Self::Event => "events",
+        }
     }
 
     /// Whether the kind is a custom resource, which an API server knows only after its CRD has been installed.
@@ -83,7 +98,8 @@ impl ObjectKind {
 
     /// Returns the Kubernetes API path that lists this kind in a namespace, or in all namespaces if that is empty.
     pub fn path(self, namespace: &str) -> String {
-        let (_, _, version, plural) = KINDS[self as usize];
+        let version = self.api_version();
+        let plural = self.plural();
         let root = if version == "v1" { "api" } else { "apis" };
         if namespace.is_empty() {
             format!("/{root}/{version}/{plural}")
@@ -176,7 +192,7 @@ impl WatchedObjects {
             kind => !kind.is_custom() || settings.gateway.is_some(),
         };
         let mut collections = Vec::new();
-        for kind in KINDS.iter().map(|(kind, ..)| *kind).filter(is_watched) {
+        for kind in ObjectKind::VARIANTS.iter().copied().filter(is_watched) {
             match &settings.secret_namespaces[..] {
                 namespaces @ [_, ..] if kind.has_data() => collections.extend(namespaces.iter().map(|it| (kind, Arc::clone(it)))),
                 _ => collections.push((kind, Arc::default())),

@@ -8,6 +8,7 @@ use std::{
     ops::Range,
     time::{Duration, SystemTime},
 };
+use strum::EnumString;
 
 /// A number of requests per calendar window: `1000/day`, `5000/week`, `100000/month`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -18,7 +19,8 @@ pub struct Quota {
 }
 
 /// A calendar window, which begins with each minute or hour of the clock, or at midnight: of each day, each Monday, or the first of each month.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::Display, EnumString)]
+#[strum(serialize_all = "snake_case")]
 pub enum QuotaWindow {
     Minute,
     Hour,
@@ -45,14 +47,7 @@ impl Quota {
             )
         };
         let (count, window) = text.split_once('/').ok_or_else(wrong)?;
-        let window = match window {
-            "minute" => QuotaWindow::Minute,
-            "hour" => QuotaWindow::Hour,
-            "day" => QuotaWindow::Day,
-            "week" => QuotaWindow::Week,
-            "month" => QuotaWindow::Month,
-            _ => return Err(wrong()),
-        };
+        let window: QuotaWindow = window.parse().map_err(|_| wrong())?;
         // `u64::from_str` would also accept a plus sign.
         let count = count.bytes().all(|byte| byte.is_ascii_digit()).then(|| count.parse().ok()).flatten().ok_or_else(wrong)?;
         let max = if window == QuotaWindow::Minute { QUOTA_MAX / 100 } else { QUOTA_MAX };
@@ -117,18 +112,6 @@ impl TimeZone {
     fn midnight(&self, day: Date) -> SystemTime {
         let seconds = day.to_zoned_datetime(self.0.clone()).map_or(0, |midnight| midnight.timestamp().as_second());
         SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or_default())
-    }
-}
-
-impl fmt::Display for QuotaWindow {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Minute => "minute",
-            Self::Hour => "hour",
-            Self::Day => "day",
-            Self::Week => "week",
-            Self::Month => "month",
-        })
     }
 }
 

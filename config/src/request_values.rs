@@ -1,6 +1,7 @@
 //! The values of a request that placeholders and expressions can name.
 
 use std::sync::Arc;
+use strum::{EnumCount, EnumString, IntoStaticStr, VariantArray, VariantNames};
 
 /// Before the name of a cookie or query parameter, this makes it match in any letter case.
 pub const ANY_CASE: &str = "(?i)";
@@ -22,10 +23,12 @@ pub enum SentValue {
 }
 
 /// A field of a client certificate that a placeholder, such as `{cert.subject}`, can refer to.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumCount, EnumString, IntoStaticStr, VariantArray, VariantNames)]
+#[strum(serialize_all = "snake_case")]
 pub enum CertificateField {
     Subject,
     Issuer,
+    #[strum(serialize = "cn")]
     CommonName,
     Dns,
     Uri,
@@ -36,22 +39,9 @@ pub enum CertificateField {
 }
 
 impl CertificateField {
-    pub const ALL: [Self; 9] =
-        [Self::Subject, Self::Issuer, Self::CommonName, Self::Dns, Self::Uri, Self::Email, Self::Serial, Self::Fingerprint, Self::Der];
-
     /// Returns the client certificate field's name in a placeholder, such as `subject` in `{cert.subject}`.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Subject => "subject",
-            Self::Issuer => "issuer",
-            Self::CommonName => "cn",
-            Self::Dns => "dns",
-            Self::Uri => "uri",
-            Self::Email => "email",
-            Self::Serial => "serial",
-            Self::Fingerprint => "fingerprint",
-            Self::Der => "der",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 
@@ -61,7 +51,8 @@ pub fn is_attribute_name(name: &str) -> bool {
 }
 
 /// A property of a request that a placeholder can name. Some requests have no value for it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantArray, VariantNames)]
+#[strum(serialize_all = "snake_case")]
 pub enum RequestVariable {
     /// The client that the request's credential belongs to.
     Client,
@@ -86,47 +77,17 @@ pub enum RequestVariable {
 }
 
 impl RequestVariable {
-    pub const ALL: [Self; 13] = [
-        Self::Client,
-        Self::ClientRef,
-        Self::Plan,
-        Self::ClientIp,
-        Self::RequestId,
-        Self::Host,
-        Self::Route,
-        Self::Key,
-        Self::Scheme,
-        Self::Port,
-        Self::Path,
-        Self::RequestUri,
-        Self::Cache,
-    ];
-
     /// Whether a named group of `path_regex` may have this variable's name, and then overrides the variable.
     pub(crate) fn yields_to_groups(self) -> bool {
         matches!(self, Self::Plan | Self::Key | Self::Scheme | Self::Port | Self::Path | Self::RequestUri | Self::Cache)
     }
 
     /// Returns the request variable's name in a placeholder, such as `host` in `{host}`.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Client => "client",
-            Self::ClientRef => "client_ref",
-            Self::Plan => "plan",
-            Self::ClientIp => "client_ip",
-            Self::RequestId => "request_id",
-            Self::Host => "host",
-            Self::Route => "route",
-            Self::Key => "key",
-            Self::Scheme => "scheme",
-            Self::Port => "port",
-            Self::Path => "path",
-            Self::RequestUri => "request_uri",
-            Self::Cache => "cache",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 
     pub(crate) fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|variable| variable.as_str() == name)
+        name.parse().ok()
     }
 }

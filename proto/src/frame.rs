@@ -22,6 +22,7 @@ use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use std::fmt;
+use strum::{EnumCount, VariantArray};
 
 #[cfg(test)]
 mod tests;
@@ -90,7 +91,7 @@ pub enum Frame {
 }
 
 /// The group of members among which a gossip message circulates.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, EnumCount, VariantArray)]
 pub enum Ring {
     /// Gossip among the members of one region.
     Region,
@@ -114,7 +115,8 @@ pub struct Beat {
 }
 
 /// The kinds of frames that counters distinguish.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, strum::Display, EnumCount, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum FrameKind {
     Hello,
     Refusal,
@@ -124,6 +126,7 @@ pub enum FrameKind {
     Limits,
     Records,
     Load,
+    #[strum(serialize = "places")]
     Slots,
     Purges,
     Bans,
@@ -284,22 +287,6 @@ impl Frame {
 }
 
 impl FrameKind {
-    pub const ALL: [Self; 13] = [
-        Self::Hello,
-        Self::Refusal,
-        Self::Gossip,
-        Self::Beat,
-        Self::Leave,
-        Self::Limits,
-        Self::Records,
-        Self::Load,
-        Self::Slots,
-        Self::Purges,
-        Self::Bans,
-        Self::Ask,
-        Self::Unknown,
-    ];
-
     fn of(number: u16) -> Option<Self> {
         Some(match number {
             1 => Self::Hello,
@@ -340,34 +327,12 @@ impl FrameKind {
     }
 }
 
-impl fmt::Display for FrameKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Hello => "hello",
-            Self::Refusal => "refusal",
-            Self::Gossip => "gossip",
-            Self::Beat => "beat",
-            Self::Leave => "leave",
-            Self::Limits => "limits",
-            Self::Records => "records",
-            Self::Load => "load",
-            Self::Slots => "places",
-            Self::Purges => "purges",
-            Self::Bans => "bans",
-            Self::Ask => "ask",
-            Self::Unknown => "unknown",
-        })
-    }
-}
-
 impl Ring {
-    pub const ALL: [Self; 2] = [Self::Region, Self::World];
-
     /// The longest gossip message in one frame.
     pub const BYTES_MAX: usize = BYTES_MAX - ENVELOPE - RING;
 
     fn of(number: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|ring| ring.number() == number)
+        Self::VARIANTS.iter().copied().find(|ring| ring.number() == number)
     }
 
     fn number(self) -> u8 {

@@ -8,6 +8,7 @@ use std::{
     sync::{Arc, OnceLock},
     time::SystemTime,
 };
+use strum::{IntoStaticStr, VariantArray};
 
 /// The most certificate names that a refusal lists.
 const SHOWN_NAMES_MAX: usize = 8;
@@ -21,13 +22,15 @@ pub struct ShownCertificate {
     not_after: SystemTime,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum CertificateRefusal {
     /// The certificate has expired since the handshake: connections and resumed sessions can outlast it.
     Expired,
     /// The listener has got a revocation list with the certificate since the handshake.
     Revoked,
     /// The provider allows none of the certificate's names of this kind, which are listed.
+    #[strum(serialize = "wrong_name")]
     Name(CertificateNameKind, Vec<Arc<str>>),
 }
 
@@ -40,7 +43,7 @@ impl ShownCertificate {
             names.into_iter().filter(|(_, name)| is_plain(name)).map(|(kind, name)| (kind, name, OnceLock::new())).collect();
         let list =
             |kind| names.iter().filter(|(own, ..)| *own == kind).map(|(_, name, _)| name.replace(',', "%2C")).collect::<Vec<_>>().join(",");
-        let texts = CertificateField::ALL.map(|field| match field {
+        let texts = std::array::from_fn(|at| match CertificateField::VARIANTS[at] {
             CertificateField::CommonName => list(CertificateNameKind::CommonName),
             CertificateField::Dns => list(CertificateNameKind::Dns),
             CertificateField::Uri => list(CertificateNameKind::Uri),
@@ -71,11 +74,7 @@ impl ShownCertificate {
 impl CertificateRefusal {
     /// Returns the label of this refusal in metrics.
     pub fn as_str(&self) -> &'static str {
-        match self {
-            Self::Expired => "expired",
-            Self::Revoked => "revoked",
-            Self::Name(..) => "wrong_name",
-        }
+        self.into()
     }
 
     pub fn caller_text(&self) -> &'static str {
@@ -131,6 +130,6 @@ mod tests {
 
     #[test]
     fn fields_are_found_by_their_position() {
-        assert!(CertificateField::ALL.into_iter().enumerate().all(|(position, field)| field as usize == position));
+        assert!(CertificateField::VARIANTS.iter().copied().enumerate().all(|(position, field)| field as usize == position));
     }
 }

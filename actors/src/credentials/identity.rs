@@ -24,6 +24,7 @@ use std::{
         },
     },
 };
+use strum::EnumCount;
 
 static X_SHOAL_CLIENT: HeaderName = HeaderName::from_static("x-shoal-client");
 static X_SHOAL_KEY: HeaderName = HeaderName::from_static("x-shoal-key");
@@ -66,10 +67,10 @@ pub(super) struct LinkedIdentity {
     pub(super) identity: Option<Arc<Identity>>,
 }
 
-/// The fields of a client certificate as strings for template placeholders, in the order of [`CertificateField::ALL`]. A field that the
+/// The fields of a client certificate as strings for template placeholders, in the order of [`CertificateField`]. A field that the
 /// certificate lacks is an empty string.
 #[derive(Debug)]
-pub struct CertificateTexts(pub [String; CertificateField::ALL.len()]);
+pub struct CertificateTexts(pub [String; CertificateField::COUNT]);
 
 /// The credential with which a caller authenticated, named by its public id. It holds no secret.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -4,6 +4,7 @@
 //! encoded. [`WebhookVerifier::read_head`] does the checks that need only the headers; [`WebhookVerifier::verify`] then checks the body.
 
 use hex::FromHex;
+use strum::IntoStaticStr;
 
 #[cfg(test)]
 mod tests;
@@ -48,15 +49,18 @@ pub struct SignedHead {
 }
 
 /// Why a webhook request's signature is not accepted.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum SignatureRefusal {
     /// The request lacks this header.
+    #[strum(serialize = "nothing_shown")]
     Missing(HeaderName),
     Malformed(&'static str),
     /// The signed time is this many seconds before the node's.
     TooOld(u64),
     /// The signed time is this many seconds after the node's.
     TooNew(u64),
+    #[strum(serialize = "wrong_signature")]
     Wrong,
 }
 
@@ -109,13 +113,7 @@ impl WebhookVerifier {
 impl SignatureRefusal {
     /// Returns the label of this refusal in metrics.
     pub fn as_str(&self) -> &'static str {
-        match self {
-            Self::Missing(_) => "nothing_shown",
-            Self::Malformed(_) => "malformed",
-            Self::TooOld(_) => "too_old",
-            Self::TooNew(_) => "too_new",
-            Self::Wrong => "wrong_signature",
-        }
+        self.into()
     }
 
     /// Returns the error message for the sender's delivery log, where people look first. It reveals nothing about the secrets.

@@ -23,6 +23,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
+use strum::IntoStaticStr;
 use tokio::sync::oneshot;
 
 /// Time between the sweeps of two neighbouring shards, so that shards are never swept at the same time.
@@ -100,19 +101,20 @@ pub fn child(
     (child, ShardHandle { messages, queries })
 }
 
+#[derive(IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(super) enum ShardMessage {
     /// A message from a member of this or another region.
+    #[strum(serialize = "letter")]
     Receive { from: Arc<str>, region: Arc<str>, message: LimitMessage },
     /// Asks for a rate limit key's account: the shared token bucket and per-node demand that the node owning the key tracks.
+    #[strum(serialize = "account")]
     ShowAccount { limit_key: LimitKey, to: oneshot::Sender<Option<(AccountStatus, Vec<Arc<str>>)>> },
 }
 
 impl ActorMessage for ShardMessage {
     fn kind(&self) -> &'static str {
-        match self {
-            Self::Receive { .. } => "letter",
-            Self::ShowAccount { .. } => "account",
-        }
+        self.into()
     }
 }
 

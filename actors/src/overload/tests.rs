@@ -4,6 +4,7 @@ use crate::inputs::input_size;
 use config::{Importance, LimitMode, OverloadPolicy};
 use region_model::{Model, Request, Run};
 use std::{collections::BTreeMap, time::Duration};
+use strum::VariantArray;
 
 /// The capacity of the default simulated service, in requests per second. `IN_TIME` is the highest acceptable latency, in seconds.
 const CAPACITY: f64 = 400.0;
@@ -192,11 +193,14 @@ fn a_service_that_has_had_only_health_checks_is_not_overloaded_by_its_first_user
 #[test]
 fn the_least_important_are_refused_first() {
     let request = |_: f64, random: &mut region_model::Random| Request {
-        importance: Importance::ALL[[0, 0, 0, 0, 1, 1, 1, 1, 2, 3][random.below(10) as usize]],
+        importance: Importance::VARIANTS[[0, 0, 0, 0, 1, 1, 1, 1, 2, 3][random.below(10) as usize]],
         ..Request::usual(0.05, random)
     };
     let run = Model { request, ..Model::default() }.run();
-    let served = Importance::ALL.map(|importance| run.share_good(14.0..24.0, IN_TIME, |request| request.importance == importance));
+    let served: Vec<_> = Importance::VARIANTS
+        .iter()
+        .map(|&importance| run.share_good(14.0..24.0, IN_TIME, |request| request.importance == importance))
+        .collect();
     assert!(served[0] < 0.01 && (0.2..0.5).contains(&served[1]) && served[2] > 0.99 && served[3] > 0.99, "{served:?}");
 }
 

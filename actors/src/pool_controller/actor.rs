@@ -14,6 +14,7 @@ use cluster::BoxFuture;
 use config::PoolPolicy;
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Instant};
+use strum::IntoStaticStr;
 
 /// The connections to one endpoint.
 pub trait ConnectionPool: Send + Sync + 'static {
@@ -45,9 +46,11 @@ pub fn child(service: &SupervisorHandle, endpoint: &str, connections: Arc<dyn Co
     (child, sender)
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum PoolCommand {
     /// The pool's connections have changed in a way that should not wait for its next periodic check.
+    #[strum(serialize = "look")]
     ConnectionsChanged,
     /// A connection was opened in advance, or could not be.
     Opened(bool),
@@ -55,10 +58,7 @@ pub enum PoolCommand {
 
 impl ActorMessage for PoolCommand {
     fn kind(&self) -> &'static str {
-        match self {
-            Self::ConnectionsChanged => "look",
-            Self::Opened(_) => "opened",
-        }
+        self.into()
     }
 }
 

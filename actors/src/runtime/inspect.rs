@@ -39,6 +39,7 @@ use std::{
     task::Waker,
     time::Instant,
 };
+use strum::IntoStaticStr;
 
 /// Most readers that wait for one actor's response at the same time. Beyond that, the oldest one gets no response.
 const READERS_MAX: usize = 32;
@@ -67,7 +68,8 @@ pub(crate) struct MailboxCounters {
 }
 
 /// The state of an actor as its supervisor sees it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum ActorState {
     /// Not started yet, because others have to start first.
     #[default]
@@ -75,6 +77,7 @@ pub enum ActorState {
     Running,
     Stopping,
     /// Failed, and is restarted soon.
+    #[strum(serialize = "backing off")]
     BackingOff,
     /// Failed too often, and is restarted only after a longer time.
     Down,
@@ -422,14 +425,7 @@ impl ActorSlot {
 impl ActorState {
     /// The name that operators see.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Waiting => "waiting",
-            Self::Running => "running",
-            Self::Stopping => "stopping",
-            Self::BackingOff => "backing off",
-            Self::Down => "down",
-            Self::Stopped => "stopped",
-        }
+        self.into()
     }
 }
 

@@ -31,6 +31,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+use strum::IntoStaticStr;
 
 /// How often a service's actor checks for ejections that requests have caused, and updates the traffic shares of the failover levels. If a
 /// level fails in between, the balancer avoids it by itself.
@@ -76,12 +77,15 @@ pub fn child(
     (child, sender)
 }
 
-#[derive(Debug)]
+#[derive(Debug, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum ServiceCommand {
     /// The endpoints or the configuration of the service have changed.
+    #[strum(serialize = "look")]
     EndpointsChanged,
     Probed(ProbeResult),
     Answered(DnsLookupResult),
+    #[strum(serialize = "pods")]
     PodsChanged(PodsChange),
     /// [`ServiceEnvironment::publish`] has finished.
     Published,
@@ -111,13 +115,7 @@ pub struct ProbeResult {
 
 impl ActorMessage for ServiceCommand {
     fn kind(&self) -> &'static str {
-        match self {
-            Self::EndpointsChanged => "look",
-            Self::Probed(_) => "probed",
-            Self::Answered(_) => "answered",
-            Self::PodsChanged(_) => "pods",
-            Self::Published => "published",
-        }
+        self.into()
     }
 }
 

@@ -37,6 +37,7 @@ use std::{
     },
     time::Instant,
 };
+use strum::VariantArray;
 
 /// Mixed into a request's hash key before the failover level is chosen, so that the choice of endpoint is independent of the choice of
 /// level.
@@ -167,7 +168,7 @@ impl Balancer {
             levels => shares.level(key.map_or_else(|| random.next(), |key| mix(key ^ LEVEL_SALT))).min(levels.len() - 1),
         };
         let mut context = PickContext { ramp: &self.ramp, now, key: key.unwrap_or(chance), tried, panicking: false };
-        for preference in PickPreference::ALL {
+        for &preference in PickPreference::VARIANTS {
             for at in std::iter::once(drawn_level).chain((0..self.levels.len()).filter(|at| *at != drawn_level)) {
                 context.panicking = shares.is_panicking(at);
                 if let Some(endpoint) = self.levels[at].pick(preference, &context, &mut random, &next_index) {

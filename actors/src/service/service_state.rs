@@ -25,6 +25,7 @@ use std::{
     },
     time::Instant,
 };
+use strum::{EnumCount, VariantArray};
 
 /// The endpoints of a service in one revision of the configuration, with the service's settings and its balancer.
 pub struct EndpointSet {
@@ -86,7 +87,7 @@ pub struct ServiceState {
     resolution: ArcSwap<NameResolution>,
     passed: AtomicU64,
     failed: AtomicU64,
-    ejections: [AtomicU64; VerdictReason::ALL.len()],
+    ejections: [AtomicU64; VerdictReason::COUNT],
     /// Whether no actor has monitored the service since all its endpoints were last in rotation. If so, the next actor to start has to
     /// count the ejections that it finds.
     is_unwatched: AtomicBool,
@@ -223,7 +224,7 @@ impl ServiceState {
     }
 
     pub fn counters(&self) -> ServiceCounters {
-        let ejections = VerdictReason::ALL.into_iter().zip(&self.ejections).map(|(reason, count)| (reason, count.load(Relaxed)));
+        let ejections = VerdictReason::VARIANTS.iter().copied().zip(&self.ejections).map(|(reason, count)| (reason, count.load(Relaxed)));
         ServiceCounters {
             probes_passed: self.passed.load(Relaxed),
             probes_failed: self.failed.load(Relaxed),

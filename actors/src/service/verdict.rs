@@ -13,10 +13,12 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+use strum::{EnumCount, EnumString, IntoStaticStr, VariantArray};
 
 /// Whether an endpoint gets requests, and if not, why.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, IntoStaticStr, VariantArray)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum EndpointVerdict {
     Healthy,
     /// The endpoint's ejection time is over, and a few requests test it.
@@ -32,26 +34,19 @@ pub enum EndpointVerdict {
 }
 
 impl EndpointVerdict {
-    pub const ALL: [Self; 6] = [Self::Healthy, Self::HalfOpen, Self::Ejected, Self::Open, Self::Unhealthy, Self::Draining];
-
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Healthy => "healthy",
-            Self::HalfOpen => "half_open",
-            Self::Ejected => "ejected",
-            Self::Open => "open",
-            Self::Unhealthy => "unhealthy",
-            Self::Draining => "draining",
-        }
+        self.into()
     }
 }
 
 /// Why an endpoint is ejected, unhealthy or draining, or its breaker is open. Ejections have the names of Envoy's outlier detectors.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, EnumCount, IntoStaticStr, VariantArray)]
 #[serde(rename_all = "snake_case")]
 #[repr(u8)]
+#[strum(serialize_all = "snake_case")]
 pub enum VerdictReason {
     #[serde(rename = "consecutive_5xx")]
+    #[strum(serialize = "consecutive_5xx")]
     Consecutive5xx = 1,
     ConsecutiveGatewayFailure,
     ConsecutiveLocalOriginFailure,
@@ -66,30 +61,8 @@ pub enum VerdictReason {
 }
 
 impl VerdictReason {
-    pub(super) const ALL: [Self; 9] = [
-        Self::Consecutive5xx,
-        Self::ConsecutiveGatewayFailure,
-        Self::ConsecutiveLocalOriginFailure,
-        Self::SuccessRate,
-        Self::FailurePercentage,
-        Self::ErrorRatio,
-        Self::Probes,
-        Self::Drain,
-        Self::DrainByHand,
-    ];
-
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Consecutive5xx => "consecutive_5xx",
-            Self::ConsecutiveGatewayFailure => "consecutive_gateway_failure",
-            Self::ConsecutiveLocalOriginFailure => "consecutive_local_origin_failure",
-            Self::SuccessRate => "success_rate",
-            Self::FailurePercentage => "failure_percentage",
-            Self::ErrorRatio => "error_ratio",
-            Self::Probes => "probes",
-            Self::Drain => "drain",
-            Self::DrainByHand => "drain_by_hand",
-        }
+        self.into()
     }
 
     /// Whether failed requests took the endpoint out of rotation, as opposed to health probes or draining.
@@ -99,7 +72,7 @@ impl VerdictReason {
 
     /// Converts back from the number in the packed state.
     pub(super) fn of(number: u32) -> Option<Self> {
-        Self::ALL.into_iter().find(|reason| *reason as u32 == number)
+        Self::VARIANTS.iter().copied().find(|reason| *reason as u32 == number)
     }
 }
 
@@ -118,7 +91,8 @@ pub enum EndpointFailure {
 }
 
 /// The gRPC status codes that count as a failure of the endpoint.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "SCREAMING_SNAKE_CASE")]
 pub enum GrpcFailure {
     Unknown,
     Internal,
@@ -127,20 +101,13 @@ pub enum GrpcFailure {
 }
 
 impl GrpcFailure {
-    const ALL: [Self; 4] = [Self::Unknown, Self::Internal, Self::Unavailable, Self::DataLoss];
-
     /// Returns the failure with this gRPC status name, or `None` if the status does not blame the endpoint.
     pub fn of_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|failure| failure.name() == name)
+        name.parse().ok()
     }
 
     fn name(self) -> &'static str {
-        match self {
-            Self::Unknown => "UNKNOWN",
-            Self::Internal => "INTERNAL",
-            Self::Unavailable => "UNAVAILABLE",
-            Self::DataLoss => "DATA_LOSS",
-        }
+        self.into()
     }
 
     /// Returns the HTTP status that this gRPC failure counts as.
@@ -188,7 +155,7 @@ impl PackedFailure {
             1 => Some(EndpointFailure::Connect),
             2 => Some(EndpointFailure::Timeout),
             3 => Some(EndpointFailure::Reset),
-            4..8 => Some(EndpointFailure::Grpc(GrpcFailure::ALL[self.0 as usize - 4])),
+            4..8 => Some(EndpointFailure::Grpc(GrpcFailure::VARIANTS[self.0 as usize - 4])),
             status => Some(EndpointFailure::Status(status as u16)),
         }
     }

@@ -32,6 +32,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use strum::VariantArray;
 
 /// The maximum length of the build identifier and of the configuration hash that a member publishes by gossip.
 const TOKEN_MAX: usize = 64;
@@ -249,9 +250,7 @@ pub(super) fn address(text: &str) -> Option<SocketAddr> {
 }
 
 pub(super) fn state(text: &str) -> Option<MemberState> {
-    [MemberState::Joining, MemberState::Serving, MemberState::Draining, MemberState::Left]
-        .into_iter()
-        .find(|state| text == &state.name()[..1])
+    MemberState::VARIANTS.iter().copied().find(|state| text == &state.name()[..1])
 }
 
 /// Sanitises a string for use as a gossip value: `-` if it is empty, truncated if it is too long, with `_` for characters that are not

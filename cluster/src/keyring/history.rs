@@ -11,6 +11,7 @@ use std::{
     collections::BTreeSet,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
+use strum::VariantArray;
 
 /// A lock-out counts as this many steps, so that its token key wins over those that the node has seen during a partition.
 const LOCK_OUT_STEPS: u64 = 1_000;
@@ -18,7 +19,7 @@ const LOCK_OUT_STEPS: u64 = 1_000;
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct KeyringHistory {
-    /// In the order of [`KeyPurpose::ALL`].
+    /// In the order of the variants of [`KeyPurpose`].
     versions: [Version; 3],
     removed_peppers: BTreeSet<KeyId>,
     lock_outs: LockOuts,
@@ -86,7 +87,7 @@ impl Keyring {
         let mut merged = self.clone();
         merged.history.lock_outs.merge(&other.history.lock_outs);
         merged.history.removed_peppers.extend(&other.history.removed_peppers);
-        for purpose in KeyPurpose::ALL {
+        for &purpose in KeyPurpose::VARIANTS {
             let [ours, theirs] = [self, other].map(|keyring| keyring.history.versions[purpose as usize]);
             if theirs > ours {
                 *merged.key_set_mut(purpose) = other.key_set(purpose).clone();

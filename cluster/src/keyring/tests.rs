@@ -1,5 +1,6 @@
 use super::*;
 use proptest::prelude::*;
+use strum::VariantArray;
 
 fn key(seed: u8) -> SecretKey {
     SecretKey::new([seed; 32])
@@ -51,7 +52,7 @@ fn keys_that_are_being_added_differ_from_keys_that_were_removed() {
 fn no_key_can_be_printed() {
     let ring = keyring();
     let shown = format!("{ring:?} {:?} {:?}", ring.active_key(KeyPurpose::Hash), ring.reveal());
-    for purpose in KeyPurpose::ALL {
+    for &purpose in KeyPurpose::VARIANTS {
         assert!(!shown.contains(ring.active_key(purpose).reveal().reveal()), "{shown}");
     }
     assert!(shown.contains(&ring.active_key_id(KeyPurpose::Hash).to_string()), "{shown}");

@@ -2,6 +2,7 @@
 
 use proto::{Reason, frame::FrameKind};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use strum::{EnumCount, VariantArray};
 
 #[derive(Debug, Default)]
 pub struct PeerCounters {
@@ -33,7 +34,7 @@ pub struct PeerCounters {
 /// Counts the frames and bytes of peer links, by kind of frame.
 #[derive(Debug, Default)]
 pub struct FrameCounters {
-    kinds: [(AtomicU64, AtomicU64); FrameKind::ALL.len()],
+    kinds: [(AtomicU64, AtomicU64); FrameKind::COUNT],
 }
 
 impl FrameCounters {
@@ -52,35 +53,15 @@ impl FrameCounters {
     }
 
     pub fn total(&self) -> (u64, u64) {
-        FrameKind::ALL.into_iter().fold((0, 0), |(frames, bytes), kind| (frames + self.frames(kind), bytes + self.bytes(kind)))
+        FrameKind::VARIANTS.iter().copied().fold((0, 0), |(frames, bytes), kind| (frames + self.frames(kind), bytes + self.bytes(kind)))
     }
 }
 
 /// Counts refused links, with one counter for each reason.
 #[derive(Debug, Default)]
-pub struct RefusalCounters([AtomicU64; Self::ALL.len()]);
+pub struct RefusalCounters([AtomicU64; Reason::COUNT]);
 
 impl RefusalCounters {
-    pub const ALL: [Reason; 17] = [
-        Reason::Unspecified,
-        Reason::Cluster,
-        Reason::Protocol,
-        Reason::Name,
-        Reason::Itself,
-        Reason::Region,
-        Reason::Secrets,
-        Reason::Generation,
-        Reason::Address,
-        Reason::Malformed,
-        Reason::Anonymous,
-        Reason::Busy,
-        Reason::Token,
-        Reason::Untrusted,
-        Reason::Duplicate,
-        Reason::Unable,
-        Reason::Outdated,
-    ];
-
     pub fn add(&self, reason: Reason) {
         self.0[reason as usize].fetch_add(1, Relaxed);
     }
@@ -96,12 +77,12 @@ mod tests {
 
     #[test]
     fn every_reason_and_every_kind_has_its_own_counter() {
-        for (n, reason) in RefusalCounters::ALL.into_iter().enumerate() {
+        for (n, reason) in Reason::VARIANTS.iter().copied().enumerate() {
             assert_eq!(reason as usize, n);
             assert_eq!(Reason::try_from(n as i32), Ok(reason));
         }
-        assert!(Reason::try_from(RefusalCounters::ALL.len() as i32).is_err(), "a reason is missing in the table");
-        for (n, kind) in FrameKind::ALL.into_iter().enumerate() {
+        assert!(Reason::try_from(Reason::COUNT as i32).is_err(), "a reason is missing in the table");
+        for (n, kind) in FrameKind::VARIANTS.iter().copied().enumerate() {
             assert_eq!(kind as usize, n);
         }
     }

@@ -6,6 +6,7 @@ mod limit_message_queue;
 use limit_message_queue::LimitMessageQueue;
 use proto::frame::{self, Frame, Ring};
 use std::collections::VecDeque;
+use strum::{EnumCount, VariantArray};
 
 /// The maximum number of control frames queued for one peer. They are rare, and a queued one must not be dropped.
 pub(super) const CONTROL_MAX: usize = 64;
@@ -30,7 +31,7 @@ pub(super) struct Outbox {
     purges: FrameQueue,
     bans: FrameQueue,
     records: FrameQueue,
-    gossip: [FrameQueue; Ring::ALL.len()],
+    gossip: [FrameQueue; Ring::COUNT],
     /// The index of the gossip group whose frame was sent to the peer last. The groups take turns.
     turn: usize,
     ending: bool,
@@ -123,8 +124,8 @@ impl Outbox {
         if let Some(frame) = self.asks.pop_front() {
             return NextFrame::Frame(frame);
         }
-        for _ in Ring::ALL {
-            self.turn = (self.turn + 1) % Ring::ALL.len();
+        for _ in Ring::VARIANTS {
+            self.turn = (self.turn + 1) % Ring::COUNT;
             if let Some(frame) = self.gossip[self.turn].take() {
                 return NextFrame::Frame(frame);
             }

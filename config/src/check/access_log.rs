@@ -11,6 +11,7 @@ use crate::{
     spelling::closest_match,
 };
 use std::sync::Arc;
+use strum::VariantNames;
 
 const COMBINED: &str = r#"{client_ip} - {client} [{time}] "{method} {target} {proto}" {status} {bytes_out} "{header.referer}" "{ua}""#;
 
@@ -82,8 +83,8 @@ fn template(text: &str, at: Span, r: &mut ConfigReader<'_>) -> LogTemplate {
 }
 
 fn placeholder(name: &str, r: &mut ConfigReader<'_>) -> Option<LogPart> {
-    if let Some((_, field)) = LogField::ALL.iter().find(|(known, _)| *known == name) {
-        return Some(LogPart::Field(*field));
+    if let Ok(field) = name.parse() {
+        return Some(LogPart::Field(field));
     }
     match ValueTemplatePart::of_prefixed_name(name)? {
         ValueTemplatePart::Sent(SentValue::Header(name)) => r.header_names.parse(&name).ok().map(LogPart::Header),
@@ -95,12 +96,12 @@ fn placeholder(name: &str, r: &mut ConfigReader<'_>) -> Option<LogPart> {
 }
 
 fn report_unknown(written: &str, at: Span, r: &mut ConfigReader<'_>) {
-    let (name, names) = (written.trim_matches(['{', '}', '$', ' ']), || LogField::ALL.iter().map(|(name, _)| *name));
-    let near = closest_match(name, names()).map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
+    let name = written.trim_matches(['{', '}', '$', ' ']);
+    let near = closest_match(name, LogField::VARIANTS.iter().copied()).map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
     let help = if name.starts_with("cookie") {
         "cookies are never logged, because they often have credentials".to_string()
     } else {
-        format!("known are {}, header.NAME, claim.NAME, client.ATTRIBUTE and cert.FIELD", names().collect::<Vec<_>>().join(", "))
+        format!("known are {}, header.NAME, claim.NAME, client.ATTRIBUTE and cert.FIELD", LogField::VARIANTS.join(", "))
     };
     r.problems.error(codes::UNKNOWN_WORD, at, format!("`{written}` is not an access log field{near}")).help(help);
 }

@@ -15,6 +15,7 @@ use crate::{
 };
 use http::{HeaderName, HeaderValue};
 use std::sync::Arc;
+use strum::VariantNames;
 
 /// Headers that control the connection or mark the end of a message (RFC 9110, 7.6.1; RFC 9112, 6). Only shoal writes them.
 const FORBIDDEN: [&str; 8] = ["connection", "content-length", "host", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"];
@@ -119,7 +120,7 @@ pub(super) fn value_template(
     if !text.contains(['{', '$', '%']) {
         return None;
     }
-    let names = || path.capture_names().chain(RequestVariable::ALL.iter().map(|variable| variable.as_str()));
+    let names = || path.capture_names().chain(RequestVariable::VARIANTS.iter().copied());
     for range in pattern::lookalikes(text, |name| pattern::placeholder(name, path).is_some()) {
         let found = &text[range.clone()];
         let similar = || closest_match(found.trim_matches(['{', '}', '$', ' ']), names()).map(|near| format!("{{{near}}}"));

@@ -188,7 +188,7 @@ impl Variables<'_, '_> {
 
     fn protocol(&mut self, signal: Signal) -> Option<OtlpProtocol> {
         let (name, value) = self.exporter(signal, "PROTOCOL")?;
-        let known = OtlpProtocol::parse(&value);
+        let known = value.parse::<OtlpProtocol>().ok();
         if known.is_none() {
             self.ignored(&name, "shoal has `http/protobuf` and `grpc`");
         }

@@ -2,6 +2,7 @@
 
 use crate::{CertificateField, RequestVariable, SentValue};
 use std::{borrow::Cow, fmt, ops::Range, sync::Arc};
+use strum::VariantNames;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Input {
@@ -87,9 +88,9 @@ impl Input {
             "claim" => Self::Claim(name.into()),
             "client" if crate::is_attribute_name(name) => Self::Attribute(name.into()),
             "client" => return Err("the name of an attribute has small letters, digits, `_` and `-`".into()),
-            _ => match CertificateField::ALL.into_iter().find(|field| field.as_str() == name) {
-                Some(field) => Self::Certificate(field),
-                None => return Err(format!("a certificate has {}", CertificateField::ALL.map(CertificateField::as_str).join(", "))),
+            _ => match name.parse() {
+                Ok(field) => Self::Certificate(field),
+                Err(_) => return Err(format!("a certificate has {}", CertificateField::VARIANTS.join(", "))),
             },
         })
     }

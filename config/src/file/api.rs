@@ -60,20 +60,6 @@ pub(crate) enum AfterSunset {
     Gone,
 }
 
-impl ConfigValue for AfterSunset {
-    fn schema() -> ValueSchema {
-        ValueSchema::Keywords(&["serve", "gone"])
-    }
-
-    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        match r.text(node, &Self::schema())? {
-            "serve" => Some(Self::Serve),
-            "gone" => Some(Self::Gone),
-            other => super::value::unknown_word(other, &["serve", "gone"], node.at, r),
-        }
-    }
-}
-
 impl ConfigValue for VersionSource {
     fn schema() -> ValueSchema {
         ValueSchema::text("`path`, `media_type`, a header or a query parameter", "header:api-version")

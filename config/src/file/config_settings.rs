@@ -38,11 +38,7 @@ impl ConfigValue for TrialStage {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
         let stage = text.split_once(' ').and_then(|(scope, duration)| {
-            let scope = match scope {
-                "node" => TrialScope::Node,
-                "region" => TrialScope::Region,
-                _ => return None,
-            };
+            let scope: TrialScope = scope.parse().ok()?;
             Some(Self { scope, duration: parse_duration(duration).ok()? })
         });
         let Some(stage) = stage else {

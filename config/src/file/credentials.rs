@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{AZURE_METADATA_SERVICE, Secret, SecretPlace, allowances::NodeIdentity, problem::codes};
 use std::{path::PathBuf, sync::Arc};
+use strum::{EnumString, IntoStaticStr, VariantNames};
 
 section! {
     /// Credentials that shoal adds to requests to endpoints. A header that the route sets takes precedence.
@@ -77,58 +78,44 @@ section! {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantNames)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum CredentialsKind {
+    #[strum(serialize = "oauth2")]
     OAuth2,
+    #[strum(serialize = "azure_managed_identity")]
     ManagedIdentity,
+    #[strum(serialize = "azure_workload_identity")]
     WorkloadIdentity,
     Basic,
     Header,
     Bearer,
     Exchange,
+    #[strum(serialize = "entra_on_behalf_of")]
     OnBehalfOf,
 }
 
 impl CredentialsKind {
-    const WORDS: &[&str] =
-        &["oauth2", "azure_managed_identity", "azure_workload_identity", "basic", "header", "bearer", "exchange", "entra_on_behalf_of"];
-
     pub(crate) fn as_str(self) -> &'static str {
-        Self::WORDS[self as usize]
+        self.into()
     }
 }
 
 impl ConfigValue for CredentialsKind {
     fn schema() -> ValueSchema {
-        ValueSchema::Keywords(Self::WORDS)
+        ValueSchema::Keywords(Self::VARIANTS)
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        match r.text(node, &Self::schema())? {
-            "oauth2" => Some(Self::OAuth2),
-            "azure_managed_identity" => r.permit_identity(NodeIdentity::Azure, node.at).map(|()| Self::ManagedIdentity),
-            "azure_workload_identity" => r.permit_identity(NodeIdentity::Azure, node.at).map(|()| Self::WorkloadIdentity),
-            "basic" => Some(Self::Basic),
-            "header" => Some(Self::Header),
-            "bearer" => Some(Self::Bearer),
-            "exchange" => Some(Self::Exchange),
-            "entra_on_behalf_of" => Some(Self::OnBehalfOf),
-            text => unknown_word(text, Self::WORDS, node.at, r),
-        }
-    }
-}
+        let text = r.text(node, &Self::schema())?;
+        let Ok(kind) = text.parse() else {
+            return unknown_word(text, Self::VARIANTS, node.at, r);
+        };
 
-impl ConfigValue for SecretPlace {
-    fn schema() -> ValueSchema {
-        ValueSchema::Keywords(&["header", "body"])
-    }
-
-    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        match r.text(node, &Self::schema())? {
-            "header" => Some(Self::Header),
-            "body" => Some(Self::Body),
-            text => unknown_word(text, &["header", "body"], node.at, r),
+        if matches!(kind, Self::ManagedIdentity | Self::WorkloadIdentity) {
+            r.permit_identity(NodeIdentity::Azure, node.at)?;
         }
+        Some(kind)
     }
 }
 

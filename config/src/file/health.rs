@@ -11,6 +11,7 @@ use super::{
 use crate::{Ratio, StatusRange, problem::codes};
 use http::HeaderValue;
 use std::{sync::Arc, time::Duration};
+use strum::{EnumString, IntoStaticStr, VariantNames};
 use toml::de::DeValue;
 
 const COUNT_MAX: i64 = u32::MAX as i64;
@@ -122,7 +123,8 @@ section! {
 }
 
 /// The kind of a probe.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantNames)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum ProbeKeyword {
     Http,
     Tcp,
@@ -130,25 +132,8 @@ pub(crate) enum ProbeKeyword {
 }
 
 impl ProbeKeyword {
-    pub(crate) const WORDS: &[&str] = &["http", "tcp", "grpc"];
-
     pub(crate) fn as_str(self) -> &'static str {
-        Self::WORDS[self as usize]
-    }
-}
-
-impl ConfigValue for ProbeKeyword {
-    fn schema() -> ValueSchema {
-        ValueSchema::Keywords(Self::WORDS)
-    }
-
-    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        match r.text(node, &Self::schema())? {
-            "http" => Some(Self::Http),
-            "tcp" => Some(Self::Tcp),
-            "grpc" => Some(Self::Grpc),
-            text => super::value::unknown_word(text, Self::WORDS, node.at, r),
-        }
+        self.into()
     }
 }
 

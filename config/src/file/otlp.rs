@@ -1,14 +1,6 @@
 //! The table `[telemetry.otlp]`.
 
-use super::{
-    ServiceTlsTable,
-    credentials::HttpUrl,
-    node::LogFieldsChoice,
-    reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
-    section::section,
-    value::{SpannedMap, unknown_word},
-    value_schema::ValueSchema,
-};
+use super::{ServiceTlsTable, credentials::HttpUrl, node::LogFieldsChoice, reader::SharedStr, section::section, value::SpannedMap};
 use crate::{OtlpProtocol, Ratio, Secret};
 use std::time::Duration;
 
@@ -44,28 +36,5 @@ section! {
         log_fields: LogFieldsChoice,
         /// Timeout of one export to the collector. Default: `"10s"`.
         timeout: Duration,
-    }
-}
-
-impl OtlpProtocol {
-    pub(crate) const WORDS: &[&str] = &["http/protobuf", "grpc"];
-
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        match text {
-            "http/protobuf" => Some(Self::HttpProtobuf),
-            "grpc" => Some(Self::Grpc),
-            _ => None,
-        }
-    }
-}
-
-impl ConfigValue for OtlpProtocol {
-    fn schema() -> ValueSchema {
-        ValueSchema::Keywords(Self::WORDS)
-    }
-
-    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let text = r.text(node, &Self::schema())?;
-        Self::parse(text).or_else(|| unknown_word(text, Self::WORDS, node.at, r))
     }
 }

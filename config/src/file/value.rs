@@ -1,16 +1,18 @@
 //! Reads simple values: keywords, names, addresses, and lists of them.
 
 use super::{
+    api::AfterSunset,
     endpoint::EndpointScheme,
+    health::ProbeKeyword,
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     value_schema::{TextSchema, ValueSchema, join_with_or},
     variables,
 };
 use crate::{
     AddressFamily, AdminRole, BanKeyKind, CertificateNameKind, ClientAuth, ClientNames, ConfigOrigin, EndpointProtocol, EntraCloud,
-    ExternalAuthProtocol, FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy,
-    ProcessorFailure, ProcessorProtocol, ProxyProtocolVersion, QueryEncoding, QueueKind, RegionTier, RequestDetail, ShownPart, StrictScope,
-    Strictness, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
+    ExternalAuthProtocol, FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, ModelApi, OtlpProtocol,
+    PartitionPolicy, ProcessorFailure, ProcessorProtocol, ProxyProtocolVersion, QueryEncoding, QueueKind, RegionTier, RequestDetail,
+    SecretPlace, ShownPart, StrictScope, Strictness, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
     allowances::NodeIdentity,
     names::is_valid_name,
     pattern::parse_key_part,
@@ -23,6 +25,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
+use strum::VariantNames;
 use toml::de::DeValue;
 
 /// Any string.
@@ -49,8 +52,21 @@ impl ConfigValue for bool {
     }
 }
 
-/// Reads an enum from keywords. Keywords under `later` are reported as not available yet.
+/// Reads an enum from keywords: those that it derives with `strum`, or those that are listed, in the order in which messages show them.
+/// Keywords under `later` are reported as not available yet.
 macro_rules! words {
+    ($name:ident) => {
+        impl ConfigValue for $name {
+            fn schema() -> ValueSchema {
+                ValueSchema::Keywords(Self::VARIANTS)
+            }
+
+            fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+                let text = r.text(node, &Self::schema())?;
+                text.parse().ok().or_else(|| unknown_word(text, Self::VARIANTS, node.at, r))
+            }
+        }
+    };
     ($name:ident { $($variant:ident = $word:literal),* $(,)? } $(later { $($later:literal),* })?) => {
         impl ConfigValue for $name {
             fn schema() -> ValueSchema {
@@ -82,12 +98,17 @@ pub(crate) fn unknown_word<T>(text: &str, words: &[&str], at: Span, r: &mut Conf
 }
 
 words!(EndpointProtocol { Auto = "auto", H1 = "h1", H2 = "h2" });
+words!(AfterSunset { Serve = "serve", Gone = "gone" });
+words!(SecretPlace { Header = "header", Body = "body" });
+words!(ModelApi);
+words!(OtlpProtocol);
+words!(ProbeKeyword);
 words!(BanKeyKind { ClientIp = "client_ip", Client = "client" });
 words!(ProcessorProtocol { Http = "http", ExtProc = "ext_proc" });
 words!(ShownPart { None = "none", Head = "head", Body = "body" });
 words!(ProcessorFailure { Refuse = "refuse", Pass = "pass" });
-words!(QueueKind { Disk = "disk", Amqp = "amqp", Servicebus = "servicebus", Redis = "redis" });
-words!(RegionTier { Peers = "peers", Redis = "redis", None = "none" });
+words!(QueueKind);
+words!(RegionTier);
 words!(ConfigOrigin { File = "file", Cluster = "cluster" });
 words!(NodeIdentity { Azure = "azure", Kubernetes = "kubernetes", Clients = "clients" });
 words!(ClientAuth { Required = "required", Optional = "optional", None = "none" });
@@ -207,14 +228,7 @@ pub(crate) enum MetricsAccess {
     Open,
 }
 words!(MetricsAccess { Token = "token", Open = "open" });
-words!(AdminRole {
-    Metrics = "metrics",
-    Viewer = "viewer",
-    ClientAdmin = "client-admin",
-    ConfigAdmin = "config-admin",
-    Operator = "operator",
-    Admin = "admin",
-});
+words!(AdminRole);
 
 /// What happens to a request with an unusual path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

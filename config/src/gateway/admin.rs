@@ -4,6 +4,7 @@ use super::ListenerTls;
 use crate::{ProviderName, RequiredValues, Secret};
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc};
+use strum::{EnumString, IntoStaticStr, VariantArray, VariantNames};
 
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct AdminConfig {
@@ -46,8 +47,9 @@ pub struct OperatorRule {
 }
 
 /// A role that determines what an operator may do through the admin API.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, EnumString, IntoStaticStr, VariantArray, VariantNames)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum AdminRole {
     /// The admin role that may only read `/metrics`.
     Metrics,
@@ -64,21 +66,12 @@ pub enum AdminRole {
 }
 
 impl AdminRole {
-    pub const ALL: [Self; 6] = [Self::Metrics, Self::Viewer, Self::ClientAdmin, Self::ConfigAdmin, Self::Operator, Self::Admin];
-
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Metrics => "metrics",
-            Self::Viewer => "viewer",
-            Self::ClientAdmin => "client-admin",
-            Self::ConfigAdmin => "config-admin",
-            Self::Operator => "operator",
-            Self::Admin => "admin",
-        }
+        self.into()
     }
 
     pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|role| role.as_str() == text)
+        text.parse().ok()
     }
 
     /// Returns whether this role includes the rights of the other.

@@ -7,6 +7,7 @@ use crate::{
 use http::HeaderName;
 use serde::Serialize;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use strum::{EnumString, VariantArray};
 
 /// A way to authenticate callers.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -227,8 +228,9 @@ pub struct ClaimNames {
 }
 
 /// An algorithm for signatures of tokens (RFC 7518, section 3.1).
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, EnumString)]
 #[serde(rename_all = "UPPERCASE")]
+#[strum(serialize_all = "UPPERCASE")]
 pub enum TokenAlgorithm {
     Hs256,
     Hs384,
@@ -242,6 +244,7 @@ pub enum TokenAlgorithm {
     Es256,
     Es384,
     #[serde(rename = "EdDSA")]
+    #[strum(serialize = "EdDSA", serialize = "Ed25519")]
     EdDsa,
 }
 
@@ -329,7 +332,7 @@ impl EntraPolicy {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, VariantArray)]
 #[serde(rename_all = "snake_case")]
 pub enum EntraCloud {
     Global,

@@ -5,6 +5,7 @@ use crate::{ByteSize, ValueTemplate};
 use http::HeaderName;
 use serde::{Serialize, Serializer};
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use strum::{EnumString, IntoStaticStr, VariantNames};
 
 /// How a route caches responses, from its `cache` key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
@@ -60,8 +61,9 @@ pub struct CacheConfig {
 }
 
 /// The regional cache that a node asks before it fetches a response itself.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, EnumString, IntoStaticStr, VariantNames)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum RegionTier {
     Peers,
     Redis,

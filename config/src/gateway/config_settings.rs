@@ -3,6 +3,7 @@
 use crate::{Allowances, format_duration};
 use serde::{Serialize, Serializer};
 use std::{fmt, sync::Arc, time::Duration};
+use strum::EnumString;
 
 /// `[config]` of the node's own file.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -41,7 +42,8 @@ pub struct TrialStage {
     pub duration: Duration,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::Display, EnumString)]
+#[strum(serialize_all = "snake_case")]
 pub enum TrialScope {
     Node,
     Region,
@@ -50,11 +52,7 @@ pub enum TrialScope {
 /// Formats a rollout stage as it is written in a file: `node 10s`.
 impl fmt::Display for TrialStage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scope = match self.scope {
-            TrialScope::Node => "node",
-            TrialScope::Region => "region",
-        };
-        write!(f, "{scope} {}", format_duration(self.duration))
+        write!(f, "{} {}", self.scope, format_duration(self.duration))
     }
 }
 

@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use strum::IntoStaticStr;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize)]
 pub struct Endpoint {
@@ -76,12 +77,19 @@ impl Endpoint {
 }
 
 /// How far away an endpoint is, nearest first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Locality {
     Zone,
     Region,
     Elsewhere,
+}
+
+impl Locality {
+    pub fn as_str(self) -> &'static str {
+        self.into()
+    }
 }
 
 /// How endpoints are looked up in DNS.

@@ -6,6 +6,7 @@ use crate::{
 };
 use serde::Serialize;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use strum::VariantArray;
 
 /// The name prefix of login cookies. No route sees such a cookie.
 pub const LOGIN_COOKIE_PREFIX: &str = "shoal-login-";
@@ -92,8 +93,7 @@ pub fn issuer_host(issuer: &str) -> &str {
 pub fn entra_tenant(issuer: &str) -> Option<(EntraCloud, &str)> {
     let mut parts = issuer.strip_prefix("https://")?.split('/');
     let host = parts.next()?;
-    let clouds = [EntraCloud::Global, EntraCloud::UsGovernment, EntraCloud::China];
-    clouds.into_iter().find(|cloud| cloud.authority() == host).zip(parts.next())
+    EntraCloud::VARIANTS.iter().copied().find(|cloud| cloud.authority() == host).zip(parts.next())
 }
 
 /// A token claim that the configuration reads: either its whole value, or only whether it contains one specific value.

@@ -5,6 +5,7 @@ use crate::{AccessLogFormat, Ratio, Secret};
 use http::HeaderName;
 use serde::{Serialize, Serializer};
 use std::{sync::Arc, time::Duration};
+use strum::{EnumString, VariantNames};
 
 /// The settings for export by OTLP. At least one of `traces` and `logs` is set.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -45,9 +46,11 @@ pub struct OtlpCollector {
     pub timeout: Duration,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, EnumString, VariantNames)]
+#[strum(serialize_all = "snake_case")]
 pub enum OtlpProtocol {
     #[serde(rename = "http/protobuf")]
+    #[strum(serialize = "http/protobuf")]
     HttpProtobuf,
     #[serde(rename = "grpc")]
     Grpc,

@@ -4,6 +4,7 @@ use super::serialize_duration_or_none;
 use crate::LimitMode;
 use serde::Serialize;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use strum::{EnumCount, IntoStaticStr, VariantArray};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct OverloadPolicy {
@@ -14,8 +15,9 @@ pub struct OverloadPolicy {
 }
 
 /// The importance of a request under overload. The variants are ordered from the least important, which is refused first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, EnumCount, IntoStaticStr, VariantArray)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Importance {
     Background,
     Low,
@@ -25,15 +27,8 @@ pub enum Importance {
 }
 
 impl Importance {
-    pub const ALL: [Self; 4] = [Self::Background, Self::Low, Self::Normal, Self::Critical];
-
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Background => "background",
-            Self::Low => "low",
-            Self::Normal => "normal",
-            Self::Critical => "critical",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -5,6 +5,7 @@ use crate::{ByteSize, CarriedFiles, EndpointTls, KeyPart, Rate, Route, Secret, S
 use http::{HeaderName, header};
 use serde::{Serialize, Serializer};
 use std::{sync::Arc, time::Duration};
+use strum::{EnumString, IntoStaticStr, VariantNames};
 
 /// A queue, and the internal route by which its messages are delivered. No request of a caller matches that route.
 #[derive(Clone, Debug)]
@@ -31,7 +32,8 @@ pub struct QueueConfig {
     pub place: SourceLocation,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantNames)]
+#[strum(serialize_all = "snake_case")]
 pub enum QueueKind {
     Disk,
     Amqp,
@@ -127,12 +129,7 @@ pub struct Enqueue {
 
 impl QueueKind {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Disk => "disk",
-            Self::Amqp => "amqp",
-            Self::Servicebus => "servicebus",
-            Self::Redis => "redis",
-        }
+        self.into()
     }
 }
 

@@ -7,6 +7,7 @@ use crate::{
 use http::HeaderValue;
 use serde::Serialize;
 use std::{borrow::Cow, sync::Arc, time::Duration};
+use strum::IntoStaticStr;
 
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct ServiceConfig {
@@ -85,8 +86,9 @@ pub enum ProxyProtocolVersion {
     V2,
 }
 
-#[derive(Clone, PartialEq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum BalancePolicy {
     /// The better of two random endpoints, by peak-EWMA latency times requests in flight.
     PeakEwma,
@@ -102,6 +104,12 @@ pub enum BalancePolicy {
         name: Arc<str>,
         max_age_s: Option<u64>,
     },
+}
+
+impl BalancePolicy {
+    pub fn as_str(&self) -> &'static str {
+        self.into()
+    }
 }
 
 /// How requests are distributed over endpoints that differ in health, age and distance.

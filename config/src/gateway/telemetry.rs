@@ -4,6 +4,7 @@ use crate::{ByteSize, CertificateField, OtlpConfig, Ratio};
 use http::HeaderName;
 use serde::Serialize;
 use std::{path::PathBuf, sync::Arc, time::Duration};
+use strum::{EnumString, VariantNames};
 
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct TelemetryConfig {
@@ -84,79 +85,67 @@ pub enum LogPart {
     Certificate(CertificateField),
 }
 
-macro_rules! log_fields {
-    ($($variant:ident = $name:literal,)*) => {
-        /// A field of the default access log line, or an alternative format of such a field.
-        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub enum LogField {
-            $($variant,)*
-        }
-
-        impl LogField {
-            /// All fields with their names.
-            pub const ALL: &[(&str, Self)] = &[$(($name, Self::$variant),)*];
-        }
-    };
-}
-
-log_fields! {
-    Ts = "ts",
-    Level = "level",
-    Msg = "msg",
-    RequestId = "request_id",
-    TraceId = "trace_id",
-    SpanId = "span_id",
-    ParentSpanId = "parent_span_id",
-    Node = "node",
-    Region = "region",
-    Config = "config",
-    Method = "method",
-    Host = "host",
-    Path = "path",
-    Query = "query",
-    Target = "target",
-    Route = "route",
-    Status = "status",
-    ErrorCode = "error_code",
-    BytesIn = "bytes_in",
-    BytesOut = "bytes_out",
-    DurMs = "dur_ms",
-    UpstreamMs = "upstream_ms",
-    Service = "service",
-    Upstream = "upstream",
-    Retries = "retries",
-    Attempts = "attempts",
-    Cache = "cache",
-    NotStored = "not_stored",
-    BodyProblem = "body_problem",
-    Condition = "condition",
-    ConditionError = "condition_error",
-    Processors = "processors",
-    ProcessorError = "processor_error",
-    Login = "login",
-    Ban = "ban",
-    Mirrors = "mirrors",
-    Hint = "hint",
-    Cost = "cost",
-    CostBasis = "cost_basis",
-    Limit = "limit",
-    Client = "client",
-    Key = "key",
-    PeerIp = "peer_ip",
-    ClientIp = "client_ip",
-    Tls = "tls",
-    Proto = "proto",
-    Ua = "ua",
-    Headers = "headers",
-    Claims = "claims",
-    Reason = "reason",
-    Count = "count",
-    Time = "time",
-    DurS = "dur_s",
-    UpstreamS = "upstream_s",
-    Scheme = "scheme",
-    Listener = "listener",
-    Sni = "sni",
+/// A field of the default access log line, or an alternative format of such a field.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, VariantNames)]
+#[strum(serialize_all = "snake_case")]
+pub enum LogField {
+    Ts,
+    Level,
+    Msg,
+    RequestId,
+    TraceId,
+    SpanId,
+    ParentSpanId,
+    Node,
+    Region,
+    Config,
+    Method,
+    Host,
+    Path,
+    Query,
+    Target,
+    Route,
+    Status,
+    ErrorCode,
+    BytesIn,
+    BytesOut,
+    DurMs,
+    UpstreamMs,
+    Service,
+    Upstream,
+    Retries,
+    Attempts,
+    Cache,
+    NotStored,
+    BodyProblem,
+    Condition,
+    ConditionError,
+    Processors,
+    ProcessorError,
+    Login,
+    Ban,
+    Mirrors,
+    Hint,
+    Cost,
+    CostBasis,
+    Limit,
+    Client,
+    Key,
+    PeerIp,
+    ClientIp,
+    Tls,
+    Proto,
+    Ua,
+    Headers,
+    Claims,
+    Reason,
+    Count,
+    Time,
+    DurS,
+    UpstreamS,
+    Scheme,
+    Listener,
+    Sni,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]

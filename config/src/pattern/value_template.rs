@@ -3,7 +3,7 @@
 //! Only known names are replaced, because braces are ordinary text in values such as JSON.
 
 use super::path::is_capture_name;
-use crate::{CertificateField, PathPattern, RequestVariable, SentValue, ValueTemplate, ValueTemplatePart, is_attribute_name};
+use crate::{PathPattern, RequestVariable, SentValue, ValueTemplate, ValueTemplatePart, is_attribute_name};
 
 /// Parses a value with placeholders into a template. `None` if it has no placeholder.
 pub(crate) fn parse_value_template(text: &str, path: &PathPattern) -> Option<ValueTemplate> {
@@ -47,7 +47,7 @@ impl ValueTemplatePart {
         match prefix {
             "claim" => Some(Self::Claim(name.into())),
             "client" if is_attribute_name(name) => Some(Self::Attribute(name.into())),
-            "cert" => CertificateField::ALL.into_iter().find(|field| field.as_str() == name).map(Self::Certificate),
+            "cert" => name.parse().ok().map(Self::Certificate),
             "header" if name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte)) => {
                 Some(Self::Sent(SentValue::Header(name.to_ascii_lowercase().into())))
             }

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
+use strum::VariantNames;
 
 /// A provider that authenticates callers.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -168,7 +169,7 @@ impl NewToken {
 
 /// Returns the schema of an admin role. Requests carry roles as strings, so that the node can say which ones it knows.
 pub(super) fn admin_role_schema() -> Value {
-    json!({ "type": "string", "enum": AdminRole::ALL.map(AdminRole::as_str) })
+    json!({ "type": "string", "enum": AdminRole::VARIANTS })
 }
 
 /// The caller about which all nodes have to ask issuers and authorization services again.

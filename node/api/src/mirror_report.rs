@@ -8,6 +8,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
+use strum::{EnumCount, IntoStaticStr, VariantArray, VariantNames};
 
 /// The most response differences that the report on a traffic mirror lists. Those with the most requests are kept.
 const DIFFERENCES_MAX: usize = 200;
@@ -18,7 +19,8 @@ const CLIENTS_MAX: usize = 10;
 const NOISE_ONE_IN: u64 = 5;
 
 /// The values of `result` in `shoal_mirror_copies_total`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumCount, IntoStaticStr, VariantArray, VariantNames)]
+#[strum(serialize_all = "snake_case")]
 pub enum CopyResult {
     Compared,
     Answered,
@@ -30,10 +32,8 @@ pub enum CopyResult {
 }
 
 impl CopyResult {
-    pub const ALL: [Self; 7] = [Self::Compared, Self::Answered, Self::Failed, Self::Full, Self::Overload, Self::TooLarge, Self::BrokenOff];
-
     pub fn as_str(self) -> &'static str {
-        ["compared", "answered", "failed", "full", "overload", "too_large", "broken_off"][self as usize]
+        self.into()
     }
 }
 

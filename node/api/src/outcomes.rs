@@ -4,9 +4,13 @@ use super::SilentMember;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::AddAssign};
+use strum::{EnumString, IntoStaticStr, VariantArray};
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema, EnumString, IntoStaticStr, VariantArray,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "snake_case")]
 pub enum SubjectKind {
     Listener,
     Provider,
@@ -73,10 +77,8 @@ pub struct OutcomeHistory {
 }
 
 impl SubjectKind {
-    pub const ALL: [Self; 4] = [Self::Listener, Self::Provider, Self::Route, Self::Service];
-
     pub fn as_str(self) -> &'static str {
-        ["listener", "provider", "route", "service"][self as usize]
+        self.into()
     }
 }
 

@@ -22,6 +22,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+use strum::IntoStaticStr;
 
 /// How long a fault injection drill stalls an actor if the admin request has no `for`.
 const STALL: Duration = Duration::from_secs(30);
@@ -203,7 +204,8 @@ struct DrillCommand {
     action: DrillAction,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 enum DrillAction {
     Kill,
     Stall(Duration),
@@ -212,11 +214,7 @@ enum DrillAction {
 
 impl DrillAction {
     fn name(self) -> &'static str {
-        match self {
-            Self::Kill => "kill",
-            Self::Stall(_) => "stall",
-            Self::Release => "release",
-        }
+        self.into()
     }
 }
 

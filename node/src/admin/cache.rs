@@ -1,6 +1,7 @@
 //! Admin API handlers for the response cache: its contents and statistics by route, and purges.
 
 use api::cache::PURGED_MAX;
+use strum::VariantNames;
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, reply::read_pages};
 use crate::node::Node;
@@ -174,7 +175,7 @@ fn node_report(node: &Node) -> NodeCacheReport {
     let now = node.world.now();
     let mut routes = BTreeMap::new();
     for (live, own) in snapshot.served_routes().filter_map(|live| Some((live, live.cache.as_ref()?))) {
-        let requests = CacheResult::ALL.iter().map(|result| (result.as_str().to_string(), 0)).collect();
+        let requests = CacheResult::VARIANTS.iter().map(|word| (word.to_string(), 0)).collect();
         let report = RouteCacheReport { route: live.route.id.to_string(), per: own.policy.per.to_string(), requests, ..Default::default() };
         routes.insert(own.tags[0], (own.since, report));
     }
@@ -200,11 +201,7 @@ fn node_report(node: &Node) -> NodeCacheReport {
     routes.sort_by(|a, b| a.route.cmp(&b.route));
 
     let tier = node.cluster_node.as_ref().map_or(RegionTier::None, |_| snapshot.gateway.cache.region);
-    let region = match tier {
-        RegionTier::Peers => "peers",
-        RegionTier::Redis => "redis",
-        RegionTier::None => "none",
-    };
+    let region: &str = tier.into();
     let state = CacheState {
         memory: cache.store.memory() as u64,
         used: cache.store.used() as u64,

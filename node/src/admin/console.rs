@@ -24,6 +24,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
+use strum::VariantArray;
 
 /// The console's content security policy: only its own files may run, and no other site may show it in a frame.
 const CONTENT_POLICY: HeaderValue = HeaderValue::from_static(
@@ -176,7 +177,7 @@ impl AdminRequest<'_> {
         let source = if self.backend.documents().is_some_and(|documents| documents.is_source()) { "cluster" } else { "file" };
         Ok(Reply::json(&ConsoleSession {
             operator: self.operator.name.to_string(),
-            may: AdminRole::ALL.into_iter().filter(|role| self.operator.has(*role)).map(|role| role.as_str().into()).collect(),
+            may: AdminRole::VARIANTS.iter().copied().filter(|role| self.operator.has(*role)).map(|role| role.as_str().into()).collect(),
             documents: self.operator.documents.as_deref().map(|patterns| patterns.iter().map(ToString::to_string).collect()),
             drills: self.backend.drills_allowed(),
             source: source.into(),

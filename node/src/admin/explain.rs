@@ -283,7 +283,7 @@ impl ExplainContext<'_> {
             name: service.name.to_string(),
             by,
             split,
-            balance: balance(&service.balance).to_string(),
+            balance: service.balance.as_str().to_string(),
             endpoint: picked.map(|index| endpoints.located[index].name()),
             endpoints: endpoints.located.len(),
             left_out: reports.filter_map(ExcludedEndpoint::of).take(OTHERS_MAX).collect(),
@@ -454,16 +454,6 @@ fn matched_route(route: &Route, path: &str) -> MatchedRoute {
         place: route.place.to_string(),
         matcher: route.matcher.match_text.to_string(),
         captures: captures.collect(),
-    }
-}
-
-fn balance(balance: &config::BalancePolicy) -> &'static str {
-    match balance {
-        config::BalancePolicy::PeakEwma => "peak_ewma",
-        config::BalancePolicy::RoundRobin => "round_robin",
-        config::BalancePolicy::LeastRequests => "least_requests",
-        config::BalancePolicy::Hash { .. } => "hash",
-        config::BalancePolicy::Cookie { .. } => "cookie",
     }
 }
 

@@ -11,7 +11,7 @@ impl AdminRequest<'_> {
         self.query.expect_empty()?;
         let member = self.node()?.cluster_node.clone().ok_or(AdminError::NoCluster)?;
         let request: RotationRequest = self.body()?;
-        let purpose = KeyPurpose::ALL.into_iter().find(|purpose| purpose.as_str() == request.secret);
+        let purpose = request.secret.parse::<KeyPurpose>().ok();
         let purpose = purpose.ok_or_else(|| invalid("`secret` is \"hash\", \"pepper\" or \"token\""))?;
         if purpose != KeyPurpose::Pepper && (request.end_tokens || request.drop_credentials.is_some()) {
             return Err(invalid("only a rotation of the pepper can drop credentials or end tokens"));

@@ -22,6 +22,7 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
 };
+use strum::VariantArray;
 
 /// The classes of actors, as metrics name them.
 const CLASSES: [&str; 5] = ["duty", "pool", "service", "shard", "supervisor"];
@@ -120,7 +121,7 @@ fn update_service_metrics(node: &Node, live: &LiveService, region: &Arc<str>) {
         let name = located.name();
         let region = located.endpoint.region.as_ref().unwrap_or(region);
         let report = verdicts.endpoint(&name);
-        for verdict in EndpointVerdict::ALL {
+        for &verdict in EndpointVerdict::VARIANTS {
             let count: &mut usize = counts.entry((region.clone(), verdict.as_str())).or_default();
             *count += usize::from(report.is_some_and(|report| report.verdict == verdict));
         }

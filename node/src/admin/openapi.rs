@@ -12,6 +12,7 @@ use config::AdminRole;
 use data_plane::usage::Column;
 use schemars::{Schema, SchemaGenerator, generate::SchemaSettings, transform::RecursiveTransform};
 use serde_json::{Map, Value, json};
+use strum::VariantNames;
 
 impl AdminRequest<'_> {
     pub(super) fn openapi(self) -> AdminResult<Value> {
@@ -154,7 +155,7 @@ fn parameter(name: &str, operation: &AdminOperation) -> Value {
             json!({ "type": "string", "example": "client,day" }),
             "What to group by: client, route, version, and one of minute, hour, day or month.",
         ),
-        "order" => ("query", json!({ "type": "string", "enum": Column::ALL.map(Column::as_str) }), "What `top` ranks by."),
+        "order" => ("query", json!({ "type": "string", "enum": Column::VARIANTS }), "What `top` ranks by."),
         "search" => ("query", json!({ "type": "string" }), "Only those whose name has this text, in any letter case; sorted by name."),
         "service" => ("query", json!({ "type": "string" }), "Only those that go to this service."),
         "text" => ("query", json!({ "type": "boolean" }), "Adds `text`, which is what `shoal explain` prints."),

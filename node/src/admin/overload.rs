@@ -7,6 +7,7 @@ use cluster::load::LoadLimit;
 use config::{Importance, LimitMode};
 use data_plane::live::snapshot::LiveService;
 use std::time::{Duration, Instant};
+use strum::VariantArray;
 
 /// How long an overload is still described in words after it has ended.
 const TOLD_FOR: Duration = Duration::from_secs(3_600);
@@ -96,7 +97,7 @@ fn sentence(service: &str, mode: Option<LimitMode>, status: &LoadStatus, now: In
 }
 
 fn class(limit: &LoadLimit) -> Importance {
-    Importance::ALL[usize::from(limit.class)]
+    Importance::VARIANTS[usize::from(limit.class)]
 }
 
 /// Converts seconds to milliseconds, rounded to a tenth below 10 ms and to whole numbers otherwise.

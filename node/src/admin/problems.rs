@@ -72,7 +72,7 @@ impl AdminRequest<'_> {
 }
 
 fn subject_kind(word: &str) -> Result<SubjectKind, AdminError> {
-    SubjectKind::ALL.into_iter().find(|kind| kind.as_str() == word).ok_or(AdminError::UnknownPath)
+    word.parse().map_err(|_| AdminError::UnknownPath)
 }
 
 /// Checks the node for problems at intervals, until the future is dropped.

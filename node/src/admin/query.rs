@@ -5,6 +5,7 @@ use config::percent::decode_strictly;
 use data_plane::telemetry::events::EventKind;
 use http::Uri;
 use std::{borrow::Cow, time::Duration};
+use strum::VariantNames;
 
 /// How long `?wait=` waits for other members if there is no `timeout`.
 const WAIT: Duration = Duration::from_secs(5);
@@ -206,7 +207,7 @@ impl<'a> AdminQuery<'a> {
             let value = value.ok_or_else(|| refused(format!("`{}` needs a value, percent-encoded", shortened(name))))?;
             let twice = match name {
                 "kind" => {
-                    let known = || refused(format!("`kind` is one of {}", EventKind::ALL.map(EventKind::name).join(", ")));
+                    let known = || refused(format!("`kind` is one of {}", EventKind::VARIANTS.join(", ")));
                     filter.kind.replace(EventKind::of(&value).ok_or_else(known)?).is_some()
                 }
                 "since" => {

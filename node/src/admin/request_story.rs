@@ -106,7 +106,7 @@ fn outcomes(pairs: &str) -> String {
 }
 
 fn cost(record: &RecentRequest) -> Option<String> {
-    let basis = CostBasis::ALL.into_iter().find(|basis| record.cost_basis.as_deref() == Some(basis.as_str()))?;
+    let basis: CostBasis = record.cost_basis.as_deref()?.parse().ok()?;
     Some(format!("{} ({})", record.cost?, basis.text()))
 }
 
@@ -119,8 +119,9 @@ fn limit(record: &RecentRequest) -> Option<String> {
 }
 
 fn cache(record: &RecentRequest) -> Option<String> {
-    let result = CacheResult::from_word(record.cache.as_deref()?)?;
-    let why = record.not_stored.as_deref().and_then(NotStored::from_word).map(|why| format!("; not stored: {}", why.text()));
+    let result: CacheResult = record.cache.as_deref()?.parse().ok()?;
+    let why =
+        record.not_stored.as_deref().and_then(|word| word.parse::<NotStored>().ok()).map(|why| format!("; not stored: {}", why.text()));
     Some(format!("{}: {}{}", result.as_str(), result.text(), why.unwrap_or_default()))
 }
 

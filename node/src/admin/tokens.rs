@@ -12,6 +12,7 @@ use http::{StatusCode, header};
 use serde::Deserialize as _;
 use serde_json::Value;
 use std::sync::Arc;
+use strum::VariantNames;
 
 impl AdminRequest<'_> {
     pub(super) fn create_token(self) -> AdminResult<CreatedApiKey> {
@@ -58,7 +59,7 @@ fn check_new_token(question: &Value) -> Result<Option<Vec<Arc<str>>>, String> {
         .and_then(Value::as_array)
         .and_then(|roles| roles.iter().map(|role| role.as_str().and_then(AdminRole::parse)).collect());
     let Some(roles) = roles.filter(|roles| !roles.is_empty()) else {
-        return Err(format!("`roles` needs at least one of {}", AdminRole::ALL.map(AdminRole::as_str).join(", ")));
+        return Err(format!("`roles` needs at least one of {}", AdminRole::VARIANTS.join(", ")));
     };
 
     // `null` is refused: a script that has lost its list must not make a token for all documents.

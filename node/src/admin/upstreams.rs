@@ -10,7 +10,7 @@ use api::{
         EndpointOutcomes, NamedUpstream, ProbeCounts, UpstreamEndpoint, UpstreamFailure, UpstreamLevel, UpstreamName, UpstreamReport,
     },
 };
-use config::{Locality, NodeConfig};
+use config::NodeConfig;
 use data_plane::live::snapshot::LiveService;
 use std::{
     collections::HashSet,
@@ -72,7 +72,7 @@ pub(super) fn upstream_report(live: &LiveService, node: &NodeConfig, now: Instan
     let level = |(level, capacity): (usize, &LevelCapacity)| UpstreamLevel {
         level: level + 1,
         priority: capacity.rank.priority,
-        locality: locality_name(capacity.rank.locality).into(),
+        locality: capacity.rank.locality.as_str().into(),
         doubted: capacity.rank.is_region_degraded,
         share_percent: shares.percent(level),
         panic: shares.is_panicking(level),
@@ -151,14 +151,6 @@ fn name_report(name: &str, state: &DiscoveryState, now: Instant) -> UpstreamName
         state: state.into(),
         for_ms: problem.map(|(since, _)| millis(now.saturating_duration_since(*since))),
         why: problem.map(|(_, why)| why.to_string()),
-    }
-}
-
-fn locality_name(locality: Locality) -> &'static str {
-    match locality {
-        Locality::Zone => "zone",
-        Locality::Region => "region",
-        Locality::Elsewhere => "elsewhere",
     }
 }
 

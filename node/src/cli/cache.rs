@@ -10,6 +10,7 @@ use api::cache::{ClusterCacheReport, MemberCacheState, PurgeOrder, PurgeReport, 
 use data_plane::cache::outcome::{CacheResult, NotStored};
 use http::Method;
 use std::{cmp::Reverse, fmt::Write as _};
+use strum::VariantNames;
 
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -91,7 +92,7 @@ fn purge(args: &PurgeArgs, context: &CliContext, terminal: &mut Terminal<'_>) ->
 }
 
 fn routes_text(routes: &[RouteCacheReport]) -> String {
-    let words = || CacheResult::ALL.iter().map(|result| result.as_str());
+    let words = || CacheResult::VARIANTS.iter().copied();
     let mut rows: Vec<Vec<String>> =
         vec![["route", "per", "responses", "size", "spared"].into_iter().chain(words()).map(String::from).collect()];
     for route in routes {
@@ -112,7 +113,7 @@ fn not_stored_text(routes: &[RouteCacheReport]) -> String {
     reasons.sort_by_key(|(route, count, _)| (*route, Reverse(**count)));
     let mut rows = vec![["route", "not stored", "reason", ""].map(String::from)];
     for (route, count, word) in reasons {
-        rows.push([route.clone(), count.to_string(), word.clone(), NotStored::from_word(word).map_or("", NotStored::text).to_string()]);
+        rows.push([route.clone(), count.to_string(), word.clone(), word.parse().map_or("", NotStored::text).to_string()]);
     }
     if rows.len() > 1 { aligned(&rows) + "\n" } else { String::new() }
 }

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::admin::request_story::printable;
 use api::events::{ClusterEvent, ClusterEvents};
+use clap::builder::PossibleValuesParser;
 use data_plane::telemetry::events::EventKind;
 use std::{
     collections::{HashSet, VecDeque},
@@ -15,6 +16,7 @@ use std::{
     thread::sleep,
     time::Duration,
 };
+use strum::VariantNames;
 
 /// How many events are shown without `-n` and `--since`.
 const COUNT: u16 = 50;
@@ -45,7 +47,7 @@ pub(super) struct Args {
     /// Show only events from this recent period, such as 10m.
     #[arg(long, value_name = "DURATION", value_parser = super::duration)]
     since: Option<Duration>,
-    #[arg(long, value_name = "KIND", value_parser = EventKind::ALL.map(EventKind::name))]
+    #[arg(long, value_name = "KIND", value_parser = PossibleValuesParser::new(EventKind::VARIANTS))]
     kind: Option<String>,
     /// Show only events that this node has seen, or that are about it.
     #[arg(long, value_name = "NODE")]

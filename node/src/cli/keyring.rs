@@ -21,6 +21,7 @@ use pepper_guard::PepperGuard;
 use serde::Serialize;
 use serde_json::json;
 use std::path::{Path, PathBuf};
+use strum::VariantArray;
 
 #[derive(clap::Subcommand, Debug)]
 pub(super) enum Verb {
@@ -254,7 +255,7 @@ fn add(
 
 fn list(keyring: &Keyring, output: OutputFormat, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
     let mut entries = Vec::new();
-    for purpose in KeyPurpose::ALL {
+    for &purpose in KeyPurpose::VARIANTS {
         for id in keyring.ids(purpose) {
             let state = if id == keyring.active_key_id(purpose) { KeyringEntryState::InUse } else { KeyringEntryState::Held };
             entries.push(KeyringEntry { purpose: purpose.as_str(), id: id.to_string(), state });

@@ -10,6 +10,7 @@ use crate::admin::request_story::or_dash;
 use api::mirror_report::CopyResult;
 use api::mirrors::{ClusterMirrors, DifferenceReport, MirrorReport};
 use std::cmp::Reverse;
+use strum::VariantNames;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
@@ -41,11 +42,11 @@ pub(super) fn mirror(args: &Args, context: &CliContext, terminal: &mut Terminal<
 }
 
 fn copies_text(mirrors: &[MirrorReport]) -> String {
-    let words = CopyResult::ALL.map(CopyResult::as_str);
+    let words = CopyResult::VARIANTS;
     let mut rows: Vec<Vec<String>> =
-        vec![["route", "mirror", "share", "for"].into_iter().chain(words).map(|it| it.replace('_', " ")).collect()];
+        vec![["route", "mirror", "share", "for"].into_iter().chain(words.iter().copied()).map(|it| it.replace('_', " ")).collect()];
     for it in mirrors {
-        let counts = words.map(|word| it.copies.get(word).copied().unwrap_or_default().to_string());
+        let counts = words.iter().map(|&word| it.copies.get(word).copied().unwrap_or_default().to_string());
         rows.push([it.route.clone(), it.service.clone(), it.share.clone(), age(it.since_s)].into_iter().chain(counts).collect());
     }
     aligned(&rows)

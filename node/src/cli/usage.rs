@@ -7,11 +7,13 @@ use super::{
     table::aligned,
 };
 use api::usage::{UsageGap, UsageTable};
+use clap::builder::PossibleValuesParser;
 use data_plane::usage::{
     Column, Dimension,
     report_cells::{TableColumn, columns, count, csv_heading, csv_rows},
 };
 use serde_json::json;
+use strum::VariantNames;
 
 /// How many rows the usage table has, unless `--top` is given or the table is by time.
 const TOP: u16 = 20;
@@ -45,7 +47,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     top: Option<u16>,
     /// What the rows are ranked by. Default: requests.
-    #[arg(long, value_parser = Column::ALL.map(Column::as_str))]
+    #[arg(long, value_parser = PossibleValuesParser::new(Column::VARIANTS))]
     order: Option<String>,
     /// Show all rows, sorted by name.
     #[arg(long, conflicts_with_all = ["top", "order"])]
@@ -74,7 +76,7 @@ impl Args {
     fn path(&self) -> String {
         let by = (!self.by.is_empty()).then(|| self.by.join(","));
         let mut words = by.iter().flat_map(|by| by.split(','));
-        let is_by_time = words.any(|word| Dimension::ALL.iter().any(|it| it.is_time() && it.as_str().eq_ignore_ascii_case(word.trim())));
+        let is_by_time = words.any(|word| word.trim().to_ascii_lowercase().parse().is_ok_and(Dimension::is_time));
         let is_ranked = self.order.is_some() || self.output == UsageFormat::Text && !self.all && !is_by_time;
         let top = self.top.or(is_ranked.then_some(TOP)).map(|top| top.to_string());
         let limit = top.is_none().then(|| PAGE_ROWS.to_string());

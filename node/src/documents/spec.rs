@@ -6,8 +6,10 @@ use api::documents::ServedConfigPart;
 use config::{DocumentContent, SourceLocation, strip_bom};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
+use strum::IntoStaticStr;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum PartKind {
     Route,
     Service,
@@ -17,11 +19,7 @@ pub(crate) enum PartKind {
 impl PartKind {
     /// Returns the name of the TOML table for this kind of resource in a configuration file, such as `route`.
     pub(crate) fn word(self) -> &'static str {
-        match self {
-            Self::Route => "route",
-            Self::Service => "service",
-            Self::Limit => "limit",
-        }
+        self.into()
     }
 
     /// Returns the name of the configuration document that a PUT of a route, service or limit creates: `KIND/NAME`.

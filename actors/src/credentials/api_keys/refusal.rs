@@ -2,9 +2,11 @@
 
 use super::ApiKey;
 use std::sync::Arc;
+use strum::IntoStaticStr;
 
 /// Why a key is refused.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum KeyRefusal {
     /// The key is malformed, or is not in the registry. Callers are not told which.
     Unknown,
@@ -30,11 +32,6 @@ impl From<RefusedApiKey> for KeyRefusal {
 
 impl KeyRefusal {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Unknown => "unknown",
-            Self::Revoked => "revoked",
-            Self::Expired => "expired",
-            Self::Disabled => "disabled",
-        }
+        self.into()
     }
 }

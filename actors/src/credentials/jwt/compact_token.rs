@@ -84,19 +84,5 @@ fn object(part: &str, why: &'static str) -> Result<Map<String, Value>, TokenRefu
 
 /// Parses the `alg` of a token or key. Names are compared exactly, so `None` and `nOnE` are refused like `none`.
 pub(super) fn algorithm(name: &str) -> Option<TokenAlgorithm> {
-    Some(match name {
-        "HS256" => TokenAlgorithm::Hs256,
-        "HS384" => TokenAlgorithm::Hs384,
-        "HS512" => TokenAlgorithm::Hs512,
-        "RS256" => TokenAlgorithm::Rs256,
-        "RS384" => TokenAlgorithm::Rs384,
-        "RS512" => TokenAlgorithm::Rs512,
-        "PS256" => TokenAlgorithm::Ps256,
-        "PS384" => TokenAlgorithm::Ps384,
-        "PS512" => TokenAlgorithm::Ps512,
-        "ES256" => TokenAlgorithm::Es256,
-        "ES384" => TokenAlgorithm::Es384,
-        "EdDSA" | "Ed25519" => TokenAlgorithm::EdDsa,
-        _ => return None,
-    })
+    name.parse().ok()
 }

@@ -4,6 +4,7 @@
 //! incarnations are dropped first.
 
 use std::{collections::VecDeque, fmt, time::Instant};
+use strum::IntoStaticStr;
 
 /// The most past runs (incarnations) of an actor that its history keeps.
 pub(crate) const INCARNATIONS_MAX: usize = 16;
@@ -15,7 +16,8 @@ const TEXT_MAX: usize = 1024;
 pub(crate) const SUPERVISOR_ENDED: &str = "its supervisor ended";
 
 /// How one run (incarnation) of an actor ended.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum ExitReason {
     /// The actor had nothing left to do.
     Finished,
@@ -64,14 +66,7 @@ impl ExitReason {
 
     /// Returns the name of this kind of exit, without details.
     pub fn name(&self) -> &'static str {
-        match self {
-            Self::Finished => "finished",
-            Self::Stopped => "stopped",
-            Self::Panicked { .. } => "panicked",
-            Self::Failed(_) => "failed",
-            Self::Escalated(_) => "escalated",
-            Self::Killed(_) => "killed",
-        }
+        self.into()
     }
 
     /// Whether the actor only ended because its supervisor did.

@@ -12,6 +12,7 @@ use std::{
     },
     time::Instant,
 };
+use strum::VariantArray;
 
 /// How often an endpoint is drawn at random before all are searched in order. A search favours the neighbours of
 /// excluded endpoints: with half of them excluded, by less than a percent.
@@ -64,7 +65,7 @@ impl RoundRobinCounter {
 }
 
 /// Which endpoints the balancer accepts when it picks one, from the strictest condition to the most lenient.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, VariantArray)]
 pub(super) enum PickPreference {
     Fresh,
     Usable,
@@ -73,10 +74,6 @@ pub(super) enum PickPreference {
     /// Accepts any endpoint that the request has not tried yet. It is the strictest preference that accepts draining endpoints.
     UntriedLeaving,
     Any,
-}
-
-impl PickPreference {
-    pub(super) const ALL: [Self; 6] = [Self::Fresh, Self::Usable, Self::Untried, Self::Staying, Self::UntriedLeaving, Self::Any];
 }
 
 /// What the balancer needs to know in order to pick an endpoint for one request.

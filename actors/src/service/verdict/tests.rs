@@ -5,6 +5,7 @@ use crate::service::{
 };
 use config::Ratio;
 use serde_json::json;
+use strum::VariantArray;
 
 type NamedLoads = Vec<(Arc<str>, Arc<EndpointState>)>;
 
@@ -58,7 +59,7 @@ fn a_report_is_sorted_by_name_and_contains_the_reasons() {
 
 #[test]
 fn reasons_and_failures_convert_to_numbers_and_back() {
-    for reason in VerdictReason::ALL {
+    for &reason in VerdictReason::VARIANTS {
         assert_eq!(VerdictReason::of(reason as u32), Some(reason));
         assert_eq!(serde_json::to_value(reason).expect("a reason is JSON"), json!(reason.as_str()));
     }
@@ -75,7 +76,7 @@ fn reasons_and_failures_convert_to_numbers_and_back() {
         assert_eq!(PackedFailure::of(failure).failure(), Some(failure));
     }
     assert_eq!(PackedFailure(0).failure(), None);
-    for verdict in EndpointVerdict::ALL {
+    for &verdict in EndpointVerdict::VARIANTS {
         assert_eq!(serde_json::to_value(verdict).expect("a verdict is JSON"), json!(verdict.as_str()));
     }
 }

@@ -5,6 +5,7 @@ use crate::{BodyFormat, BodySchema, bodies::json_files::Located};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::{collections::BTreeMap, sync::Arc};
+use strum::IntoStaticStr;
 
 /// The limits for collecting the types that an OpenAPI parameter's schema allows: the depth of its lists and objects, and the number of
 /// schemas that are visited. They are needed because schemas may refer to each other.
@@ -27,8 +28,9 @@ pub struct ApiParameter {
     pub schema: Option<Arc<BodySchema>>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "snake_case")]
 pub enum ParameterPlace {
     Path,
     Query,
@@ -128,12 +130,7 @@ impl ApiParameter {
 
 impl ParameterPlace {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Path => "path",
-            Self::Query => "query",
-            Self::Header => "header",
-            Self::Cookie => "cookie",
-        }
+        self.into()
     }
 }
 

@@ -5,6 +5,7 @@ use crate::{PathPattern, RequestVariable, problem::FileMistake, spelling::closes
 use minijinja::{Environment, context};
 use regex::Regex;
 use std::{collections::BTreeSet, sync::LazyLock};
+use strum::VariantNames;
 
 const VARIABLES: [&str; 5] = ["path", "query", "headers", "claim", "method"];
 
@@ -52,7 +53,7 @@ pub(super) fn unknown_names(
     let known = || {
         body.into_iter()
             .chain(VARIABLES)
-            .chain(RequestVariable::ALL.map(RequestVariable::as_str).into_iter().filter(|name| !VARIABLES.contains(name)))
+            .chain(RequestVariable::VARIANTS.iter().copied().filter(|name| !VARIABLES.contains(name)))
             .chain(status)
     };
     let mut unknown = BTreeSet::new();

@@ -6,7 +6,7 @@ use crate::{
         quantity::BoundedInt,
         reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
         section::section,
-        value::{OneOrMany, unknown_word},
+        value::OneOrMany,
         value_schema::ValueSchema,
     },
 };
@@ -57,16 +57,5 @@ impl ConfigValue for CostChoice {
             DeValue::Table(_) => CostTable::read(node, r).map(|table| Self::Reported(Box::new(table))),
             _ => r.wrong_type(node, &Self::schema()),
         }
-    }
-}
-
-impl ConfigValue for ModelApi {
-    fn schema() -> ValueSchema {
-        ValueSchema::Keywords(Self::WORDS)
-    }
-
-    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let text = r.text(node, &Self::schema())?;
-        Self::ALL.into_iter().find(|api| Self::WORDS[*api as usize] == text).or_else(|| unknown_word(text, Self::WORDS, node.at, r))
     }
 }

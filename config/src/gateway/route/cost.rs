@@ -4,6 +4,7 @@ use crate::{JsonPath, LimitName, json_path::parse_json_path};
 use http::HeaderName;
 use serde_json::{Value, json};
 use std::fmt;
+use strum::{EnumString, VariantNames};
 
 /// The maximum number of JSON paths in a response from which a request's rate limit cost is read.
 pub const COST_PATHS_MAX: usize = 32;
@@ -59,7 +60,8 @@ pub enum ModelSign {
 }
 
 /// An LLM API whose responses report the number of tokens used.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::Display, EnumString, VariantNames)]
+#[strum(serialize_all = "lowercase")]
 pub enum ModelApi {
     OpenAi,
     Anthropic,
@@ -68,9 +70,6 @@ pub enum ModelApi {
 }
 
 impl ModelApi {
-    pub(crate) const ALL: [Self; 4] = [Self::OpenAi, Self::Anthropic, Self::Gemini, Self::Ollama];
-    pub(crate) const WORDS: &[&str] = &["openai", "anthropic", "gemini", "ollama"];
-
     pub fn fields(self) -> CostFields {
         use ModelSign::{Background, BatchResult, Id, Status, Step, Text, Total};
         // Tokens of the prompt cache are not part of Anthropic's `input_tokens`, as they are in the other APIs.
@@ -133,7 +132,7 @@ impl fmt::Display for CostSource {
         match self {
             Self::Headers(names) => write!(f, "header {}", sum(names)),
             Self::Trailers(names) => write!(f, "trailer {}", sum(names)),
-            Self::Json(CostFields { api: Some(api), .. }) => write!(f, "tokens of {}", ModelApi::WORDS[*api as usize]),
+            Self::Json(CostFields { api: Some(api), .. }) => write!(f, "tokens of {api}"),
             Self::Json(CostFields { terms, .. }) => write!(f, "field {}", terms.iter().map(term).collect::<Vec<_>>().join(" + ")),
         }
     }

@@ -13,7 +13,8 @@ pub(super) enum Comment {
     Deviates { kind: Deviation, origin: String, how: String },
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, strum::Display)]
+#[strum(serialize_all = "snake_case")]
 pub(super) enum Deviation {
     Differs,
     Ignored,
@@ -36,16 +37,6 @@ impl fmt::Display for Comment {
             Self::Heading(text) => f.write_str(text),
             Self::Deviates { kind, origin, how } => write!(f, "{kind}: {origin}: {how}"),
         }
-    }
-}
-
-impl fmt::Display for Deviation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Differs => "differs",
-            Self::Ignored => "ignored",
-            Self::Lost => "lost",
-        })
     }
 }
 

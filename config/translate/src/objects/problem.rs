@@ -1,5 +1,7 @@
 //! A problem with a Kubernetes object: the reason and message that are reported in a status condition or an Event.
 
+use strum::IntoStaticStr;
+
 #[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 #[error("{message}")]
 pub(super) struct Problem {
@@ -13,34 +15,57 @@ impl Problem {
     }
 }
 
-macro_rules! reasons {
-    ($($name:ident)*) => {
-        /// The `reason` of a condition or an Event. Most names are those of Gateway API.
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-        pub(super) enum Reason {
-            $($name,)*
-            /// A setting of the Kubernetes object has no effect, and has none in ingress-nginx either.
-            SameAsNginx,
-        }
-
-        impl Reason {
-            pub(super) fn name(self) -> &'static str {
-                match self {
-                    $(Self::$name => stringify!($name),)*
-                    Self::SameAsNginx => "NoEffect",
-                }
-            }
-        }
-    };
-}
-
-reasons! {
-    AddressNotAssigned AddressNotUsable BackendNotFound BrokenRenewal Closed Conflicted Differs HostTaken HostnameConflict Invalid
-    InvalidBackendTLS InvalidCACertificateKind InvalidCACertificateRef InvalidCertificateRef InvalidClientCertificateRef InvalidKind
-    InvalidParameters InvalidRouteKinds InvalidSettings ListenersNotValid Needs NeverMatches NoCertificate NoEffect NoMainIngress
-    NoMatchingListenerHostname NoMatchingParent NoResources NoValidCACertificate NotAllowed NotAllowedByListeners OwnPort ParentNotAccepted
-    ParentNotProgrammed PathDropped Pending ProtocolConflict RefNotPermitted RequestsTaken TakesRequests TooManyRoutes Unreadable
-    UnsupportedAddress UnsupportedProtocol UnsupportedValue
+/// The `reason` of a condition or an Event. Most names are those of Gateway API.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, IntoStaticStr)]
+pub(super) enum Reason {
+    AddressNotAssigned,
+    AddressNotUsable,
+    BackendNotFound,
+    BrokenRenewal,
+    Closed,
+    Conflicted,
+    Differs,
+    HostTaken,
+    HostnameConflict,
+    Invalid,
+    InvalidBackendTLS,
+    InvalidCACertificateKind,
+    InvalidCACertificateRef,
+    InvalidCertificateRef,
+    InvalidClientCertificateRef,
+    InvalidKind,
+    InvalidParameters,
+    InvalidRouteKinds,
+    InvalidSettings,
+    ListenersNotValid,
+    Needs,
+    NeverMatches,
+    NoCertificate,
+    NoEffect,
+    NoMainIngress,
+    NoMatchingListenerHostname,
+    NoMatchingParent,
+    NoResources,
+    NoValidCACertificate,
+    NotAllowed,
+    NotAllowedByListeners,
+    OwnPort,
+    ParentNotAccepted,
+    ParentNotProgrammed,
+    PathDropped,
+    Pending,
+    ProtocolConflict,
+    RefNotPermitted,
+    RequestsTaken,
+    TakesRequests,
+    TooManyRoutes,
+    Unreadable,
+    UnsupportedAddress,
+    UnsupportedProtocol,
+    UnsupportedValue,
+    /// A setting of the Kubernetes object has no effect, and has none in ingress-nginx either.
+    #[strum(serialize = "NoEffect")]
+    SameAsNginx,
 }
 
 /// How a problem with a Kubernetes object affects the callers of its routes.
@@ -54,6 +79,10 @@ pub(super) enum Consequence {
 }
 
 impl Reason {
+    pub(super) fn name(self) -> &'static str {
+        self.into()
+    }
+
     pub(super) fn consequence(self) -> Consequence {
         match self {
             Self::BrokenRenewal | Self::Needs | Self::RequestsTaken | Self::SameAsNginx | Self::TakesRequests => Consequence::None,

@@ -4,6 +4,7 @@ use super::{RecordHolders, present};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use strum::IntoStaticStr;
 
 /// The maximum number of API keys in one import batch.
 pub const IMPORTED_AT_ONCE: usize = 500;
@@ -85,9 +86,10 @@ pub struct ImportedKeyReport {
 }
 
 /// What an import does to an API key.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "KeyImportOutcome")]
+#[strum(serialize_all = "snake_case")]
 pub enum KeyOutcome {
     Created,
     Changed,
@@ -136,18 +138,7 @@ pub enum ClientState {
 
 impl KeyOutcome {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Created => "created",
-            Self::Changed => "changed",
-            Self::Enabled => "enabled",
-            Self::Renewed => "renewed",
-            Self::Disabled => "disabled",
-            Self::Blocked => "blocked",
-            Self::Unchanged => "unchanged",
-            Self::Revoked => "revoked",
-            Self::Refused => "refused",
-            Self::Unknown => "unknown",
-        }
+        self.into()
     }
 }
 

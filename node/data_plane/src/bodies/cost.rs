@@ -15,6 +15,7 @@ use config::{CostSource, ReportedCost};
 use events::EventReader;
 use http::{HeaderMap, HeaderName, StatusCode};
 use std::sync::Arc;
+use strum::{EnumString, IntoStaticStr};
 use unpacker::Unpacker;
 
 /// The bytes per model token, as a rule of thumb for English text.
@@ -61,7 +62,8 @@ pub(crate) struct Charge {
 }
 
 /// How the cost charged for a request was determined, such as from the response's own number or from the route's minimum.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum CostBasis {
     Reported,
     Capped,
@@ -72,27 +74,19 @@ pub enum CostBasis {
 }
 
 impl CostBasis {
-    pub const ALL: [Self; 6] = [Self::Reported, Self::Capped, Self::Partial, Self::Missing, Self::Invalid, Self::Minimum];
-
     pub fn as_str(self) -> &'static str {
-        self.words().0
+        self.into()
     }
 
     /// Returns an explanation for operators of how the cost charged for a request was determined.
     pub fn text(self) -> &'static str {
-        self.words().1
-    }
-
-    fn words(self) -> (&'static str, &'static str) {
         match self {
-            Self::Reported => ("reported", "as the response reported"),
-            Self::Capped => ("capped", "the route's `max`: the response reported more"),
-            Self::Partial => ("partial", "the response was cut short before its last count"),
-            Self::Missing => ("missing", "the response reported none"),
-            Self::Invalid => ("invalid", "the reported cost is negative or not a number, or the response cannot be decompressed"),
-            Self::Minimum => {
-                ("minimum", "the route's `min`: the request failed, no endpoint worked on it, or another request pays for its tokens")
-            }
+            Self::Reported => "as the response reported",
+            Self::Capped => "the route's `max`: the response reported more",
+            Self::Partial => "the response was cut short before its last count",
+            Self::Missing => "the response reported none",
+            Self::Invalid => "the reported cost is negative or not a number, or the response cannot be decompressed",
+            Self::Minimum => "the route's `min`: the request failed, no endpoint worked on it, or another request pays for its tokens",
         }
     }
 }

@@ -1,5 +1,7 @@
 //! What the cache did with a request, and why it did not store a response, as reported in logs, metrics and `Cache-Status`.
 
+use strum::{EnumString, IntoStaticStr, VariantNames};
+
 /// What is recorded of a request on a route with `cache`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct CacheOutcome {
@@ -12,7 +14,8 @@ pub(crate) struct CacheOutcome {
 }
 
 /// Why a request was forwarded to the endpoint, as `Cache-Status` reports it (RFC 9211, section 2.2).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub(crate) enum ForwardReason {
     UriMiss,
     VaryMiss,
@@ -33,80 +36,94 @@ impl CacheOutcome {
 
 impl ForwardReason {
     pub(crate) fn as_str(self) -> &'static str {
+        self.into()
+    }
+}
+
+/// Where a response came from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantNames)]
+#[strum(serialize_all = "snake_case")]
+pub enum CacheResult {
+    Hit,
+    Region,
+    Collapsed,
+    Stale,
+    Revalidated,
+    Miss,
+    Bypass,
+}
+
+impl CacheResult {
+    pub fn as_str(self) -> &'static str {
+        self.into()
+    }
+
+    /// Explains to operators where the response came from.
+    pub fn text(self) -> &'static str {
         match self {
-            Self::UriMiss => "uri-miss",
-            Self::VaryMiss => "vary-miss",
-            Self::Stale => "stale",
-            Self::Request => "request",
+            Self::Hit => "a fresh response was stored",
+            Self::Region => "another node of the region had fetched the response",
+            Self::Collapsed => "the request waited for another request's fetch",
+            Self::Stale => "an expired response was served, as it or the route allows",
+            Self::Revalidated => "the endpoint confirmed the stored response",
+            Self::Miss => "the response was fetched",
+            Self::Bypass => "the request bypassed the cache",
         }
     }
 }
 
-macro_rules! words {
-    ($(#[$about:meta])* $name:ident { $($variant:ident = $word:literal, $text:literal;)* }) => {
-        $(#[$about])*
-        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub enum $name {
-            $($variant),*
-        }
-
-        impl $name {
-            pub const ALL: &[Self] = &[$(Self::$variant),*];
-
-            pub fn as_str(self) -> &'static str {
-                match self {
-                    $(Self::$variant => $word),*
-                }
-            }
-
-            /// Returns the explanation of this cache outcome for operators.
-            pub fn text(self) -> &'static str {
-                match self {
-                    $(Self::$variant => $text),*
-                }
-            }
-
-            pub fn from_word(word: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|known| known.as_str() == word)
-            }
-        }
-    };
+/// Why a response is not stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+pub enum NotStored {
+    Method,
+    Request,
+    UnknownCaller,
+    CutOff,
+    Credentials,
+    RequestNoStore,
+    NoStore,
+    Private,
+    SetCookie,
+    NoLifetime,
+    Status,
+    Partial,
+    Vary,
+    Tags,
+    Stream,
+    TooLarge,
+    NoMemory,
+    BrokenOff,
+    Purged,
 }
 
-words! {
-    /// Where a response came from.
-    CacheResult {
-        Hit = "hit", "a fresh response was stored";
-        Region = "region", "another node of the region had fetched the response";
-        Collapsed = "collapsed", "the request waited for another request's fetch";
-        Stale = "stale", "an expired response was served, as it or the route allows";
-        Revalidated = "revalidated", "the endpoint confirmed the stored response";
-        Miss = "miss", "the response was fetched";
-        Bypass = "bypass", "the request bypassed the cache";
+impl NotStored {
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
-}
 
-words! {
-    /// Why a response is not stored.
-    NotStored {
-        Method = "method", "only responses to GET are stored";
-        Request = "request", "the request has a body, an upgrade, If-Match or If-Unmodified-Since";
-        UnknownCaller = "unknown_caller", "no credential names the caller; write per = \"all\" if all callers get the same response";
-        CutOff = "cut_off", "a region has been unreachable for longer than `[cache] stale_ok`";
-        Credentials = "credentials", "the request has a credential or a cookie, and the response does not say `public`; see `per`";
-        RequestNoStore = "request_no_store", "the request says `no-store`";
-        NoStore = "no_store", "the response says `no-store`";
-        Private = "private", "the response says `private`, and the route shares responses between callers";
-        SetCookie = "set_cookie", "the response has Set-Cookie; `response.remove` can remove it";
-        NoLifetime = "no_lifetime", "the response has no lifetime and nothing to validate it by; send `max-age`, or write `ttl`";
-        Status = "status", "a response with this status is stored only with `max-age` or `Expires`, or never";
-        Partial = "partial", "the response is partial, or answers the caller's conditional request";
-        Vary = "vary", "the response varies by `*`, or by more than 32 headers";
-        Tags = "tags", "the response has more than 256 tags";
-        Stream = "stream", "the response is a stream of events, or has trailers";
-        TooLarge = "too_large", "the response is larger than `[cache] body_max`, or than a sixteenth of `memory`";
-        NoMemory = "no_memory", "the cache's memory for running fetches is used up";
-        BrokenOff = "broken_off", "the body broke off";
-        Purged = "purged", "the response was purged while it was fetched";
+    /// Explains to operators why the response is not stored.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Method => "only responses to GET are stored",
+            Self::Request => "the request has a body, an upgrade, If-Match or If-Unmodified-Since",
+            Self::UnknownCaller => "no credential names the caller; write per = \"all\" if all callers get the same response",
+            Self::CutOff => "a region has been unreachable for longer than `[cache] stale_ok`",
+            Self::Credentials => "the request has a credential or a cookie, and the response does not say `public`; see `per`",
+            Self::RequestNoStore => "the request says `no-store`",
+            Self::NoStore => "the response says `no-store`",
+            Self::Private => "the response says `private`, and the route shares responses between callers",
+            Self::SetCookie => "the response has Set-Cookie; `response.remove` can remove it",
+            Self::NoLifetime => "the response has no lifetime and nothing to validate it by; send `max-age`, or write `ttl`",
+            Self::Status => "a response with this status is stored only with `max-age` or `Expires`, or never",
+            Self::Partial => "the response is partial, or answers the caller's conditional request",
+            Self::Vary => "the response varies by `*`, or by more than 32 headers",
+            Self::Tags => "the response has more than 256 tags",
+            Self::Stream => "the response is a stream of events, or has trailers",
+            Self::TooLarge => "the response is larger than `[cache] body_max`, or than a sixteenth of `memory`",
+            Self::NoMemory => "the cache's memory for running fetches is used up",
+            Self::BrokenOff => "the body broke off",
+            Self::Purged => "the response was purged while it was fetched",
+        }
     }
 }

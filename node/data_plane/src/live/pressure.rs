@@ -145,12 +145,17 @@ impl NodePressure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use strum::VariantArray;
     use tokio::sync::oneshot::error::TryRecvError;
 
     #[test]
     fn the_least_important_requests_are_refused_first() {
-        let tenths =
-            |step: PressureStep| Importance::ALL.map(|importance| (0..10).filter(|random| step.refuses(importance, *random)).count());
+        let tenths = |step: PressureStep| {
+            Importance::VARIANTS
+                .iter()
+                .map(|&importance| (0..10).filter(|random| step.refuses(importance, *random)).count())
+                .collect::<Vec<_>>()
+        };
         assert_eq!(tenths(PressureStep::NONE), [0, 0, 0, 0]);
         assert_eq!(tenths(PressureStep::BACKGROUND), [10, 0, 0, 0]);
         assert_eq!(tenths(PressureStep::LOW), [10, 10, 0, 0]);

@@ -139,6 +139,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
+use strum::VariantArray;
 use tokio::sync::Notify;
 
 const BUILD: &str = env!("CARGO_PKG_VERSION");
@@ -399,7 +400,7 @@ impl ClusterNode {
             self.log(&format!("memory {damaged}"), &format!("the stored {damaged} is damaged and is ignored"));
         }
         self.report_missing_peppers();
-        for work in ClusterTask::ALL {
+        for &work in ClusterTask::VARIANTS {
             branch.add(background_task::child(branch, work.name(), "duty", background_tasks::background_task(self, work)))?;
         }
         Ok(())

@@ -1,16 +1,18 @@
 //! The codings in which responses are compressed (RFC 9110 section 8.4.1).
 
+use strum::{EnumCount, IntoStaticStr, VariantArray};
+
 /// A compression format for `Content-Encoding`. If a caller has no preference, the earliest variant that it accepts is used.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumCount, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum ContentCoding {
     Zstd,
+    #[strum(serialize = "br")]
     Brotli,
     Gzip,
 }
 
 impl ContentCoding {
-    pub(crate) const ALL: [Self; 3] = [Self::Zstd, Self::Brotli, Self::Gzip];
-
     pub(crate) const fn file_ending(self) -> &'static str {
         match self {
             Self::Zstd => ".zst",
@@ -20,11 +22,7 @@ impl ContentCoding {
     }
 
     /// The name in `Accept-Encoding` and `Content-Encoding`.
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Zstd => "zstd",
-            Self::Brotli => "br",
-            Self::Gzip => "gzip",
-        }
+    pub(crate) fn name(self) -> &'static str {
+        self.into()
     }
 }

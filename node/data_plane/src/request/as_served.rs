@@ -15,6 +15,7 @@ use crate::{
 use config::{Expression, ListenerConfig, Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, Method, request::Parts, uri::PathAndQuery};
 use std::borrow::Cow;
+use strum::VariantArray;
 
 /// The caller's HTTP method, and the one that the endpoint gets.
 #[derive(Clone, Copy)]
@@ -72,7 +73,7 @@ pub(super) fn paths_of_file(route: &Route, path: &str, added: &str) -> Vec<Strin
     let own = [path, added].concat();
     let is_precompressed = route.files.as_ref().is_some_and(|files| files.precompressed);
     let original = if is_precompressed {
-        ContentCoding::ALL.iter().find_map(|coding| own.strip_suffix(coding.file_ending())).map(String::from)
+        ContentCoding::VARIANTS.iter().find_map(|coding| own.strip_suffix(coding.file_ending())).map(String::from)
     } else {
         None
     };

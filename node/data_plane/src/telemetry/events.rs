@@ -11,8 +11,9 @@ use config::unix_time;
 use std::{
     collections::VecDeque,
     sync::{Mutex, MutexGuard},
-    time::{SystemTime, UNIX_EPOCH},
+    time::SystemTime,
 };
+use strum::{EnumCount, EnumString, IntoStaticStr, VariantArray};
 
 /// The most events of one kind that the event log keeps. `BYTES_MAX` is the most bytes that they may take.
 const EVENTS_MAX: usize = 1_000;
@@ -27,7 +28,8 @@ const CHANGES: [&str; 9] = ["started", "reloaded", "applied", "served", "on_tria
 /// The bytes that an event takes in addition to its strings.
 const OVERHEAD: usize = size_of::<(u64, Event)>();
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, EnumCount, EnumString, IntoStaticStr, VariantArray, strum::VariantNames)]
+#[strum(serialize_all = "snake_case")]
 pub enum EventKind {
     Node,
     Member,
@@ -58,7 +60,7 @@ pub struct EventLog(Mutex<Parts>);
 
 #[derive(Debug, Default)]
 struct Parts {
-    by_kind: [Part; EventKind::ALL.len()],
+    by_kind: [Part; EventKind::COUNT],
     last_id: u64,
 }
 
@@ -72,25 +74,12 @@ struct Part {
 }
 
 impl EventKind {
-    /// All kinds of events, in the order of the event log's buffers, of which each kind has one.
-    pub const ALL: [Self; 8] =
-        [Self::Node, Self::Member, Self::Config, Self::Endpoint, Self::Limit, Self::Certificate, Self::Actor, Self::Problem];
-
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Node => "node",
-            Self::Member => "member",
-            Self::Config => "config",
-            Self::Endpoint => "endpoint",
-            Self::Limit => "limit",
-            Self::Certificate => "certificate",
-            Self::Actor => "actor",
-            Self::Problem => "problem",
-        }
+        self.into()
     }
 
     pub fn of(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.name() == name)
+        name.parse().ok()
     }
 }
 
@@ -148,7 +137,7 @@ impl EventLog {
     /// Returns the kinds of which events were evicted, each with the time of the last evicted one.
     pub fn forgotten(&self) -> Vec<(EventKind, SystemTime)> {
         let parts = self.parts();
-        EventKind::ALL.into_iter().zip(&parts.by_kind).filter_map(|(kind, part)| Some((kind, part.forgotten?))).collect()
+        EventKind::VARIANTS.iter().copied().zip(&parts.by_kind).filter_map(|(kind, part)| Some((kind, part.forgotten?))).collect()
     }
 
     fn parts(&self) -> MutexGuard<'_, Parts> {
@@ -160,6 +149,7 @@ impl EventLog {
 mod tests {
     use super::*;
     use std::time::Duration;
+    use std::time::UNIX_EPOCH;
 
     fn event(kind: EventKind, second: u64, text: &str) -> Event {
         Event::new(kind, "happened", "x", text, UNIX_EPOCH + Duration::from_secs(second))
@@ -206,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_kind_is_found_by_its_name() {
-        assert!(EventKind::ALL.iter().enumerate().all(|(at, kind)| *kind as usize == at && EventKind::of(kind.name()) == Some(*kind)));
+        assert!(EventKind::VARIANTS.iter().enumerate().all(|(at, kind)| *kind as usize == at && EventKind::of(kind.name()) == Some(*kind)));
         assert_eq!(EventKind::of("breaker"), None);
     }
 }

@@ -17,9 +17,11 @@ use std::{
     },
     time::Duration,
 };
+use strum::{EnumCount, IntoStaticStr, VariantArray};
 
 /// Why a request is kept in the node's list of recent requests.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumCount, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum RequestKind {
     Failed,
     /// A request with a 4xx status, or with another error that does not count as `Failed`.
@@ -31,11 +33,8 @@ pub enum RequestKind {
     Sampled,
 }
 
-/// All kinds of recent requests that are kept for operators, in the order of their buffers.
-const KINDS: [RequestKind; 5] = [RequestKind::Failed, RequestKind::Refused, RequestKind::Slow, RequestKind::Retried, RequestKind::Sampled];
-
-/// The share of the memory for recent requests that each kind of request in `KINDS` may use, in percent.
-const SHARES: [u64; 5] = [40, 20, 15, 15, 10];
+/// The share of the memory for recent requests that each [`RequestKind`] may use, in percent.
+const SHARES: [u64; RequestKind::COUNT] = [40, 20, 15, 15, 10];
 
 const CONNECTIONS_MAX: usize = 100;
 
@@ -44,7 +43,7 @@ const OVERHEAD: u64 = 32;
 
 #[derive(Debug, Default)]
 pub struct RecentRequests {
-    parts: [Mutex<Part>; 5],
+    parts: [Mutex<Part>; RequestKind::COUNT],
     left_out: AtomicU64,
     /// The last connections that failed before a request could be read.
     connections: Mutex<VecDeque<RecentRequest>>,
@@ -88,13 +87,7 @@ impl RequestKind {
     }
 
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Failed => "failed",
-            Self::Refused => "refused",
-            Self::Slow => "slow",
-            Self::Retried => "retried",
-            Self::Sampled => "sampled",
-        }
+        self.into()
     }
 }
 
@@ -136,12 +129,12 @@ impl RecentRequests {
             let part = lock(&self.parts[kind as usize]);
             part.records.iter().map(|record| (kind, record.clone())).collect::<Vec<_>>()
         };
-        KINDS.into_iter().flat_map(of).collect()
+        RequestKind::VARIANTS.iter().copied().flat_map(of).collect()
     }
 
     /// Returns the kinds of recent requests of which older records were evicted to make room.
     pub fn forgotten(&self) -> impl Iterator<Item = RequestKind> {
-        KINDS.into_iter().filter(|kind| lock(&self.parts[*kind as usize]).has_forgotten)
+        RequestKind::VARIANTS.iter().copied().filter(|kind| lock(&self.parts[*kind as usize]).has_forgotten)
     }
 }
 

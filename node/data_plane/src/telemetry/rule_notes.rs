@@ -3,6 +3,7 @@
 use super::{hints::Hint, outcomes::OutcomeCounter};
 use config::{Expression, ServiceName, SourceLocation};
 use std::{borrow::Cow, sync::Arc};
+use strum::{EnumCount, IntoStaticStr, VariantArray};
 
 #[derive(Debug, Default)]
 pub struct RuleNotes {
@@ -52,7 +53,8 @@ pub(crate) struct LeftService {
 }
 
 /// The values of `result` in `shoal_processor_results_total`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumCount, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum ProcessorResult {
     Passed,
     Refused,
@@ -62,10 +64,8 @@ pub(crate) enum ProcessorResult {
 }
 
 impl ProcessorResult {
-    pub(crate) const ALL: [Self; 5] = [Self::Passed, Self::Refused, Self::ShadowRefused, Self::Failed, Self::Unread];
-
     pub(crate) fn as_str(self) -> &'static str {
-        ["passed", "refused", "shadow_refused", "failed", "unread"][self as usize]
+        self.into()
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::{
     Usage, lock,
-    query::{Column, QueryParameters, UsageQuery},
+    query::{QueryParameters, UsageQuery},
     report_json::{named_counts, time_text},
 };
 use api::usage::UsageCounts;
@@ -63,7 +63,7 @@ impl Usage {
             return Ok(page);
         }
         let report = self.report(&query).await;
-        let total = Column::ALL.map(|column| report.rows.iter().fold(0_u64, |sum, row| sum.saturating_add(row.numbers[column as usize])));
+        let total = std::array::from_fn(|column| report.rows.iter().fold(0_u64, |sum, row| sum.saturating_add(row.numbers[column])));
         let days = report.rows.iter().map(|row| {
             let day = row.time.map(|time| time_text(time).chars().take("2026-11-24".len()).collect::<String>());
             CallerDay { day, counts: named_counts(row.numbers) }

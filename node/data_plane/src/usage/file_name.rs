@@ -1,6 +1,7 @@
 //! The name of a usage file, the period that the file covers, and how long it is kept.
 
 use std::{fmt, sync::Arc};
+use strum::{EnumString, IntoStaticStr, VariantArray};
 
 pub(super) const MINUTE: u64 = 60;
 pub(super) const HOUR: u64 = 60 * MINUTE;
@@ -9,8 +10,9 @@ pub(super) const DAY: u64 = 24 * HOUR;
 /// The extension of usage files, which names their format. A release leaves files with another extension alone.
 const ENDING: &str = ".v1";
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, prost::Enumeration)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, prost::Enumeration, EnumString, IntoStaticStr, VariantArray)]
 #[repr(i32)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum Resolution {
     Day = 0,
     Hour = 1,
@@ -30,15 +32,17 @@ pub(super) struct FileName {
 }
 
 impl Resolution {
-    pub(super) const ALL: [Self; 3] = [Self::Day, Self::Hour, Self::Minute];
-
     pub(super) fn as_str(self) -> &'static str {
-        ["day", "hour", "minute"][self as usize]
+        self.into()
     }
 
     /// The length of the time span that one usage count covers at this resolution, in seconds.
     pub(super) fn step(self) -> u64 {
-        [DAY, HOUR, MINUTE][self as usize]
+        match self {
+            Self::Day => DAY,
+            Self::Hour => HOUR,
+            Self::Minute => MINUTE,
+        }
     }
 
     /// The length of the time span that one usage file covers at this resolution, in seconds.
@@ -53,15 +57,19 @@ impl Resolution {
 
     /// Returns the start time of the oldest usage file that is still retained at this resolution, in seconds since 1970.
     pub(super) fn kept_since(self, now: u64) -> u64 {
-        self.file_at(now.saturating_sub([400 * DAY, 7 * DAY, DAY][self as usize]))
+        let retention = match self {
+            Self::Day => 400 * DAY,
+            Self::Hour => 7 * DAY,
+            Self::Minute => DAY,
+        };
+        self.file_at(now.saturating_sub(retention))
     }
 }
 
 impl FileName {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.strip_suffix(ENDING)?.splitn(4, '-');
-        let word = parts.next()?;
-        let resolution = Resolution::ALL.into_iter().find(|known| known.as_str() == word)?;
+        let resolution = parts.next()?.parse().ok()?;
         let (begins, id) = (parts.next()?.parse().ok()?, u64::from_str_radix(parts.next()?, 16).ok()?);
         let node = parts.next().filter(|node| is_node_name(node))?.into();
         Some(Self { id, resolution, begins, node }).filter(|name| name.begins < 1 << 37 && name.to_string() == text)

@@ -7,12 +7,14 @@ use super::{
 };
 use jiff::{Timestamp, ToSpan as _, civil::Date, tz::TimeZone};
 use std::ops::Range;
+use strum::{EnumString, IntoStaticStr, VariantArray};
 
 /// The most rows in one page of a usage report, and in a ranking of its top rows.
 const ROWS_MAX: usize = 10_000;
 const ROWS: usize = 500;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantArray, strum::VariantNames)]
+#[strum(serialize_all = "snake_case")]
 pub enum Dimension {
     Client,
     Route,
@@ -24,7 +26,8 @@ pub enum Dimension {
 }
 
 /// The numeric columns of a usage row, in their order.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantArray, strum::VariantNames)]
+#[strum(serialize_all = "snake_case")]
 pub enum Column {
     Requests,
     Refused,
@@ -70,10 +73,8 @@ pub struct UsageQuery {
 }
 
 impl Dimension {
-    pub const ALL: [Self; 7] = [Self::Client, Self::Route, Self::Version, Self::Minute, Self::Hour, Self::Day, Self::Month];
-
     pub fn as_str(self) -> &'static str {
-        ["client", "route", "version", "minute", "hour", "day", "month"][self as usize]
+        self.into()
     }
 
     pub fn is_time(self) -> bool {
@@ -86,10 +87,8 @@ impl Dimension {
 }
 
 impl Column {
-    pub const ALL: [Self; 6] = [Self::Requests, Self::Refused, Self::Errors, Self::BytesIn, Self::BytesOut, Self::Cost];
-
     pub fn as_str(self) -> &'static str {
-        ["requests", "refused", "errors", "bytes_in", "bytes_out", "cost"][self as usize]
+        self.into()
     }
 }
 
@@ -154,14 +153,14 @@ impl UsageQuery {
     }
 }
 
-/// Parses the `by` parameter. Returns the dimensions in the order of [`Dimension::ALL`], which is that of the rows.
+/// Parses the `by` parameter. Returns the dimensions in the order of their declaration, which is that of the rows.
 fn dimensions(text: &str) -> Result<Vec<Dimension>, String> {
     let words: Vec<String> = text.split(',').map(|word| word.trim().to_ascii_lowercase()).filter(|word| word != "none").collect();
-    if let Some(word) = words.iter().find(|word| Dimension::ALL.iter().all(|known| known.as_str() != *word)) {
-        let known = Dimension::ALL.map(Dimension::as_str).join(", ");
+    if let Some(word) = words.iter().find(|word| word.parse::<Dimension>().is_err()) {
+        let known = <Dimension as strum::VariantNames>::VARIANTS.join(", ");
         return Err(format!("`by` does not know `{}`: write `none`, or one or more of {known}", word.chars().take(40).collect::<String>()));
     }
-    let by: Vec<_> = Dimension::ALL.into_iter().filter(|known| words.iter().any(|word| word == known.as_str())).collect();
+    let by: Vec<_> = Dimension::VARIANTS.iter().copied().filter(|known| words.iter().any(|word| word == known.as_str())).collect();
     if by.iter().filter(|dimension| dimension.is_time()).count() > 1 {
         return Err("`by` takes only one of minute, hour, day and month".into());
     }
@@ -220,8 +219,8 @@ fn ranking(written: &QueryParameters) -> Result<Option<Column>, String> {
     match (&written.top, written.order.as_deref()) {
         (Some(_), _) if written.limit.is_some() => Err("`top` replaces `limit`".into()),
         (Some(_), order) => {
-            let column = Column::ALL.into_iter().find(|column| column.as_str() == order.unwrap_or("requests"));
-            column.map(Some).ok_or_else(|| format!("`order` is one of {}", Column::ALL.map(Column::as_str).join(", ")))
+            let column = order.unwrap_or("requests").parse();
+            column.map(Some).map_err(|_| format!("`order` is one of {}", <Column as strum::VariantNames>::VARIANTS.join(", ")))
         }
         (None, Some(_)) => Err("`order` needs `top`: pages are in the order of their names".into()),
         (None, None) => Ok(None),

@@ -20,6 +20,7 @@ use std::{
     hash::{BuildHasher as _, RandomState},
     sync::Arc,
 };
+use strum::VariantArray;
 
 /// The maximum number of rows and of row key bytes in one usage file, for each of three kinds: clients with API keys, other clients, and
 /// callers of API versions. The limits are separate so that made-up names cannot crowd out real ones.
@@ -98,7 +99,7 @@ impl Recorder {
         }
         let minute = format!("{:02}", at / MINUTE % 60);
         for (route, numbers) in &routes {
-            for resolution in Resolution::ALL {
+            for &resolution in Resolution::VARIANTS {
                 let minute = if resolution == Resolution::Minute { &minute } else { "" };
                 rows::append(&mut self.file(resolution, at, &random).rows, &rows::key(ROUTES, &[route, minute]), numbers);
                 yielding::step();
@@ -111,7 +112,7 @@ impl Recorder {
         self.close(store, |file| is_last || file.name.begins != file.name.resolution.file_at(now), now);
         if goes_on {
             // Only a file without an end tells a report that its node was killed, so the next ones begin at once.
-            for resolution in Resolution::ALL {
+            for &resolution in Resolution::VARIANTS {
                 self.file(resolution, now, &random);
             }
         }

@@ -2,6 +2,7 @@
 
 use super::query::{Column, Dimension};
 use api::usage::{UsageCounts, UsageLatency, UsageTable, UsageTableRow};
+use strum::VariantArray;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TableColumn {
@@ -13,8 +14,8 @@ pub enum TableColumn {
 }
 
 pub fn columns(report: &UsageTable) -> Vec<TableColumn> {
-    let by = Dimension::ALL.into_iter().filter(|dimension| report.by.iter().any(|name| name == dimension.as_str()));
-    let mut columns: Vec<_> = by.map(TableColumn::By).chain(Column::ALL.map(TableColumn::Count)).collect();
+    let by = Dimension::VARIANTS.iter().copied().filter(|dimension| report.by.iter().any(|name| name == dimension.as_str()));
+    let mut columns: Vec<_> = by.map(TableColumn::By).chain(Column::VARIANTS.iter().copied().map(TableColumn::Count)).collect();
     if report.has_latency {
         columns.extend([TableColumn::MeanLatency, TableColumn::P50Latency, TableColumn::P99Latency]);
     }

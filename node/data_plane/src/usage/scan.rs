@@ -13,6 +13,7 @@ use super::{
     rows::{self, CLIENTS, VERSIONS},
     store::UsageStore,
 };
+use strum::VariantArray;
 
 /// The size limit of one page of usage sums before it is compressed, in bytes.
 pub(super) const PAGE_SIZE_MAX: usize = 3 << 20;
@@ -130,7 +131,7 @@ fn write_group(group: &mut Vec<u8>, texts: &[u8], scan: &Scan, (file, time_of_fi
 /// Encodes the start of the minute, hour, day or month that `time` is grouped into, in eight bytes. Empty if the scan does not group by
 /// time.
 fn time_of_group(scan: &Scan, time: u64) -> Vec<u8> {
-    let begins = match Dimension::ALL.into_iter().find(|dimension| dimension.is_time() && dimension.is_in(scan.by)) {
+    let begins = match Dimension::VARIANTS.iter().copied().find(|dimension| dimension.is_time() && dimension.is_in(scan.by)) {
         Some(Dimension::Minute) => time,
         Some(Dimension::Hour) => time - time % HOUR,
         Some(Dimension::Day) => time - time % DAY,

@@ -21,6 +21,7 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
+use strum::VariantArray;
 
 /// The most affected resources, and the most nodes, that a problem summary in `shoal status` names.
 const NAMES_MAX: usize = 4;
@@ -83,7 +84,7 @@ fn order(problem: &NodeProblem) -> (Reverse<Severity>, usize, String, String) {
 }
 
 fn known_kind(problem: &NodeProblem) -> Option<ProblemKind> {
-    ProblemKind::ALL.iter().copied().find(|kind| kind.facts().name == problem.kind)
+    ProblemKind::VARIANTS.iter().copied().find(|kind| kind.facts().name == problem.kind)
 }
 
 /// Judges each subject by the sum over the nodes at which it has had trouble. Each of them may have too few requests for a verdict.

@@ -19,6 +19,7 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
+use strum::VariantArray;
 
 /// The most subjects whose numbers a node hands on for the sum over the cluster.
 const SUMMED_MAX: usize = 100;
@@ -47,7 +48,7 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, last: &mut LastCheck, fou
     }
     if subjects.has_new() || has_changed {
         last.gateway = Arc::downgrade(&snapshot.gateway);
-        let names = SubjectKind::ALL.map(|kind| configured(snapshot, kind));
+        let names: Vec<_> = SubjectKind::VARIANTS.iter().map(|&kind| configured(snapshot, kind)).collect();
         subjects.keep_only(|(kind, name)| names[*kind as usize].contains(&**name), last_read);
     }
 

@@ -13,6 +13,7 @@ use std::{
     fmt::{self, Write as _},
     time::Duration,
 };
+use strum::{EnumCount, VariantArray};
 
 const LEFT: f64 = 130.0;
 const WIDTH: f64 = 1000.0;
@@ -167,7 +168,7 @@ impl RunDrawing<'_> {
 
     /// Draws the requests per second that were served in time, stacked by importance, with a line for the capacity.
     fn service(&mut self, service: &SpikedService, top: f64) -> f64 {
-        let mut counts = vec![vec![0_u64; self.run.lasted.as_secs() as usize + 1]; Importance::ALL.len()];
+        let mut counts = vec![vec![0_u64; self.run.lasted.as_secs() as usize + 1]; Importance::COUNT];
         for asked in service.asked().iter().filter(|asked| asked.outcome == SpikeOutcome::InTime) {
             counts[Importance::Critical as usize - asked.importance as usize][asked.at.as_secs() as usize] += 1;
         }
@@ -175,7 +176,7 @@ impl RunDrawing<'_> {
         let name = escaped(service.name.as_str());
         self.put(format_args!(r#"<text x="{LEFT}" y="{:.1}" font-weight="600">{name}: served in time each second</text>"#, top - 10.0));
         self.stacks(&counts, 1, highest, bottom);
-        self.legend(&Importance::ALL.iter().rev().map(|importance| importance.as_str().to_owned()).collect::<Vec<_>>(), top);
+        self.legend(&Importance::VARIANTS.iter().rev().map(|importance| importance.as_str().to_owned()).collect::<Vec<_>>(), top);
         self.level(bottom - CHART * CAPACITY / highest, "none", &format!("capacity {}", rate(CAPACITY)));
         bottom
     }

@@ -18,6 +18,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
+use strum::VariantArray;
 
 pub(super) const TIMES: SpikeTimes = SpikeTimes {
     first: Duration::from_secs(5),
@@ -114,7 +115,7 @@ impl SpikedService {
             let refused = share(1, SpikeOutcome::Refused);
             (rate > 0.0).then(|| [String::new(), importance, before, meanwhile, afterwards, format!("{rate:.0}/s"), refused])
         };
-        let mut rows: Vec<_> = Importance::ALL.into_iter().rev().filter_map(row).collect();
+        let mut rows: Vec<_> = Importance::VARIANTS.iter().copied().rev().filter_map(row).collect();
         rows.iter_mut().take(1).for_each(|row| row[0] = self.name.to_string());
         rows
     }

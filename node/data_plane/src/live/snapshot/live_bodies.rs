@@ -6,6 +6,7 @@ use crate::{
 };
 use config::{BodyStep, Route, RouteAction, RouteId};
 use std::sync::Arc;
+use strum::IntoStaticStr;
 
 pub(crate) struct LiveBodies {
     /// The suffix for the `ETag` of the route's responses. `None` if their bodies are not changed.
@@ -17,7 +18,8 @@ pub(crate) struct LiveBodies {
 }
 
 /// The values of `result` in `shoal_body_problems_total`.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum BodyResult {
     Invalid,
     Shadow,
@@ -45,13 +47,7 @@ impl LiveBodies {
     }
 
     pub(crate) fn count(&self, result: BodyResult) {
-        let word = match result {
-            BodyResult::Invalid => "invalid",
-            BodyResult::Shadow => "shadow",
-            BodyResult::Request => "request",
-            BodyResult::Response => "response",
-            BodyResult::Dropped => "dropped",
-        };
+        let word: &str = result.into();
         self.metrics.counter(&BODY_PROBLEMS, &[self.route.as_str(), word]).add(1);
     }
 }

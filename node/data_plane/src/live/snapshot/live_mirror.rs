@@ -16,6 +16,7 @@ use std::{
     },
     time::Instant,
 };
+use strum::{EnumCount, VariantArray};
 use tokio::sync::Semaphore;
 
 /// The limit on in-flight mirrored requests per mirror and node, so that a mirror that hangs leaves memory for other mirrors.
@@ -30,7 +31,7 @@ pub struct LiveMirror {
     since: Instant,
     /// The counts of mirrored requests by result. Each pair has the node's metric counter, and this mirror's own count since the time in
     /// the field `since`.
-    results: [(Counter, AtomicU64); CopyResult::ALL.len()],
+    results: [(Counter, AtomicU64); CopyResult::COUNT],
     tally: Mutex<Tally>,
 }
 
@@ -55,7 +56,10 @@ impl LiveMirror {
             slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
             route: route.id.clone(),
             since: shared.now,
-            results: CopyResult::ALL.map(|result| (counter(result.as_str()), AtomicU64::new(0))),
+            results: std::array::from_fn(|at| {
+                let result = CopyResult::VARIANTS[at];
+                (counter(result.as_str()), AtomicU64::new(0))
+            }),
             tally: Mutex::default(),
         }
     }
@@ -77,7 +81,10 @@ impl LiveMirror {
             share: self.config.share.to_string(),
             compare: self.config.compare,
             since_s: now.saturating_duration_since(self.since).as_secs(),
-            copies: CopyResult::ALL.map(|result| (result.as_str().to_string(), self.results[result as usize].1.load(Relaxed))).into(),
+            copies: CopyResult::VARIANTS
+                .iter()
+                .map(|&result| (result.as_str().to_string(), self.results[result as usize].1.load(Relaxed)))
+                .collect(),
             differences: if has_differences { self.tally().report(now).collect() } else { Vec::new() },
             left_out: 0,
         }

@@ -7,16 +7,20 @@ use crate::telemetry::{
 };
 use config::{ProcessorConfig, ProcessorWithRoute};
 use std::sync::Arc;
+use strum::{EnumCount, VariantArray};
 
 pub struct LiveProcessor {
     pub(crate) config: Arc<ProcessorConfig>,
     pub(crate) route: LiveRoute,
-    results: [Counter; ProcessorResult::ALL.len()],
+    results: [Counter; ProcessorResult::COUNT],
 }
 
 impl LiveProcessor {
     pub(super) fn prepare(ProcessorWithRoute { config, route }: &ProcessorWithRoute, setup: &RouteSetup<'_>) -> Self {
-        let results = ProcessorResult::ALL.map(|result| setup.shared.metrics.counter(&PROCESSOR_RESULTS, &[&config.name, result.as_str()]));
+        let results = std::array::from_fn(|at| {
+            let result = ProcessorResult::VARIANTS[at];
+            setup.shared.metrics.counter(&PROCESSOR_RESULTS, &[&config.name, result.as_str()])
+        });
         Self { config: config.clone(), route: LiveRoute::prepare(route, setup), results }
     }
 

@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+use strum::{IntoStaticStr, VariantArray};
 
 /// How often this node looks for changes about itself that it should publish.
 pub(super) const PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
@@ -20,7 +21,8 @@ pub(super) const GOSSIP_ENDED: &str = "gossip has ended";
 /// The interval between attempts to bind the address on which this node listens for peers.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub(super) enum ClusterTask {
     Certificate,
     Door,
@@ -31,39 +33,14 @@ pub(super) enum ClusterTask {
     Course,
     Memory,
     News,
+    #[strum(serialize = "places")]
     Slots,
     Cache,
 }
 
 impl ClusterTask {
-    pub(super) const ALL: [Self; 11] = [
-        Self::Certificate,
-        Self::Door,
-        Self::Links,
-        Self::Seeds,
-        Self::Membership,
-        Self::Records,
-        Self::Course,
-        Self::Memory,
-        Self::News,
-        Self::Slots,
-        Self::Cache,
-    ];
-
     pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Certificate => "certificate",
-            Self::Door => "door",
-            Self::Links => "links",
-            Self::Seeds => "seeds",
-            Self::Membership => "membership",
-            Self::Records => "records",
-            Self::Course => "course",
-            Self::Memory => "memory",
-            Self::News => "news",
-            Self::Slots => "places",
-            Self::Cache => "cache",
-        }
+        self.into()
     }
 }
 

@@ -16,6 +16,7 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::{fmt, sync::Arc, time::Duration};
+use strum::VariantArray;
 
 pub(super) const PAGE_PATH: &str = "/keyring-state";
 
@@ -81,7 +82,7 @@ impl ClusterNode {
             !peppers.is_empty() && self.with_records(move |records| records.needs_any(&peppers) || records.has_unwritten()).await.ok()?;
         Some(MemberKeyring {
             history: keyring.history_digest(),
-            keys: KeyPurpose::ALL.map(|purpose| key_ids(&keyring, purpose)).into(),
+            keys: KeyPurpose::VARIANTS.iter().map(|&purpose| key_ids(&keyring, purpose)).collect(),
             is_stored: self.store.is_keyring_stored(),
             needs_peppers,
             role: self.own_role()?,

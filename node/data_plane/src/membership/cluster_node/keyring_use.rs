@@ -14,6 +14,7 @@ use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
+use strum::VariantArray;
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
@@ -84,7 +85,7 @@ impl ClusterNode {
         self.cache.secret.store(Arc::new(CacheSecret::of_cluster(&keyring)));
         self.signing_keys.store(Arc::new(SigningKeys::of_cluster(&keyring)));
         let me = local_node(&self.cluster_config, &self.node_config, self.generation, self.peers.me().address, Some(&keyring));
-        match KeyPurpose::ALL.into_iter().any(is_shared) {
+        match KeyPurpose::VARIANTS.iter().copied().any(is_shared) {
             true => self.peers.update_local_peer(me),
             false => self.peers.set_local_peer(me),
         }

@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+use strum::IntoStaticStr;
 
 /// Membership changes are logged together once there was no new one for this long, and after `LONGEST` at the latest.
 const QUIET: Duration = Duration::from_secs(1);
@@ -44,7 +45,8 @@ pub(super) struct MemberLog {
     has_reported: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 enum MemberEvent {
     Joined,
     Back,
@@ -126,14 +128,7 @@ impl MemberReport {
 
 impl MemberEvent {
     fn name(self) -> &'static str {
-        match self {
-            Self::Joined => "joined",
-            Self::Back => "back",
-            Self::Restarted => "restarted",
-            Self::Gone => "gone",
-            Self::Left => "left",
-            Self::Removed => "removed",
-        }
+        self.into()
     }
 }
 

@@ -9,11 +9,13 @@ use crate::telemetry::metrics::{
 use cluster::{
     gossip::Membership,
     member::{Member, MemberLiveness},
-    peers::{FrameKind, RefusalCounters},
+    peers::FrameKind,
     visibility::{Visibility, VisibilityMatrix},
 };
 use config::unix_seconds;
+use proto::Reason;
 use std::sync::atomic::Ordering::Relaxed;
+use strum::VariantArray;
 
 impl ClusterNode {
     /// Updates the metrics from counters that are kept elsewhere.
@@ -64,14 +66,14 @@ impl ClusterNode {
         metrics.gauge(&CLUSTER_MEMORY_TROUBLE, &[]).set(if self.store.trouble().is_some() { 1.0 } else { 0.0 });
 
         let counts = self.peers.counts();
-        for kind in FrameKind::ALL {
+        for &kind in FrameKind::VARIANTS {
             let name = kind.to_string();
             for (direction, traffic) in [("in", &counts.received), ("out", &counts.sent)] {
                 metrics.counter(&CLUSTER_FRAMES, &[&name, direction]).raise_to(traffic.frames(kind));
                 metrics.counter(&CLUSTER_FRAME_BYTES, &[&name, direction]).raise_to(traffic.bytes(kind));
             }
         }
-        for reason in RefusalCounters::ALL {
+        for &reason in Reason::VARIANTS {
             let name = format!("{reason:?}").to_lowercase();
             for (by, refused) in [("here", &counts.refused), ("there", &counts.refused_to_us)] {
                 metrics.counter(&CLUSTER_REFUSED, &[&name, by]).raise_to(refused.of(reason));

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use http_body::Body as _;
 use std::str;
+use strum::VariantArray;
 
 /// The smallest response that is compressed, in bytes. Smaller ones gain less than compression costs, and many fit into one packet.
 const SIZE_MIN: u64 = 1024;
@@ -149,7 +150,7 @@ impl ResponseCompression {
             return;
         }
         let Some(tag) = headers.get(header::ETAG) else { return };
-        let accepted = ContentCoding::ALL.into_iter().filter(|coding| self.accepted.accepts(*coding));
+        let accepted = ContentCoding::VARIANTS.iter().copied().filter(|coding| self.accepted.accepts(*coding));
         let held = accepted.filter_map(|coding| with_suffix(tag, coding)).find(|tag| {
             let tag = tag.to_str().unwrap_or_default();
             self.held_tags.iter().any(|held| held.to_str().is_ok_and(|held| held.contains(tag)))
@@ -186,7 +187,7 @@ fn remove_suffixes(headers: &mut HeaderMap, name: HeaderName, is_removed: impl F
     for line in lines.iter_mut() {
         let Ok(sent) = line.to_str() else { continue };
         // A tag contains no quotation mark, so this can only be at its end.
-        let removed = ContentCoding::ALL.into_iter().filter(|coding| is_removed(*coding));
+        let removed = ContentCoding::VARIANTS.iter().copied().filter(|coding| is_removed(*coding));
         let known = removed.fold(sent.to_string(), |tags, coding| tags.replace(&format!("~{}\"", coding.name()), "\""));
         if known != sent
             && let Ok(known) = HeaderValue::try_from(known)

@@ -2,6 +2,7 @@
 
 use super::line::{count, field, millis};
 use std::time::Duration;
+use strum::IntoStaticStr;
 
 /// The access log's record of one attempt to send a request to an endpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -13,7 +14,8 @@ pub struct AttemptRecord {
     pub duration: Duration,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum AttemptOutcome {
     /// The endpoint has responded with this status.
     Answered(u16),
@@ -43,21 +45,7 @@ pub enum AttemptOutcome {
 
 impl AttemptOutcome {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Answered(_) => "answered",
-            Self::BrokenOff(_) => "broken_off",
-            Self::Refused => "refused",
-            Self::Unreachable => "unreachable",
-            Self::ConnectTimeout => "connect_timeout",
-            Self::Tls => "tls",
-            Self::Name => "name",
-            Self::Busy => "busy",
-            Self::Closed => "closed",
-            Self::Reset => "reset",
-            Self::Invalid => "invalid",
-            Self::Timeout => "timeout",
-            Self::Cancelled => "cancelled",
-        }
+        self.into()
     }
 
     pub fn status(self) -> Option<u16> {

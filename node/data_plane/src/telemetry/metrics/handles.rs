@@ -22,6 +22,7 @@ use std::{
     sync::{Arc, OnceLock},
     time::{Duration, SystemTime},
 };
+use strum::{EnumCount, VariantArray};
 
 /// The metrics of a route.
 #[derive(Clone, Debug)]
@@ -409,8 +410,8 @@ pub struct NodeMetrics {
     /// Responses to requests that were for no service.
     responses: ResponseCounters,
     rejections: CounterSlots<&'static str, 48>,
-    /// The byte counters of each coding, in the order of [`ContentCoding::ALL`].
-    compression: [CompressionCounters; ContentCoding::ALL.len()],
+    /// The byte counters of each coding, in the order of the variants of [`ContentCoding`].
+    compression: [CompressionCounters; ContentCoding::COUNT],
 }
 
 /// Bytes of response bodies before and after compression with one coding.
@@ -438,7 +439,8 @@ impl NodeMetrics {
             logs_dropped: metrics.counter(&TELEMETRY_DROPPED, &["logs"]),
             log_transfers_failed: metrics.counter(&TELEMETRY_TRANSFERS_FAILED, &["logs"]),
             rejections: CounterSlots::default(),
-            compression: ContentCoding::ALL.map(|coding| {
+            compression: std::array::from_fn(|at| {
+                let coding = ContentCoding::VARIANTS[at];
                 let bytes = |direction| metrics.counter(&COMPRESSION_BYTES, &[coding.name(), direction]);
                 CompressionCounters { bytes_in: bytes("in"), bytes_out: bytes("out") }
             }),
@@ -572,10 +574,10 @@ mod tests {
 
     #[test]
     fn each_reason_has_the_index_of_its_counter() {
-        for (index, reason) in ConnectionRefusal::ALL.into_iter().enumerate() {
+        for (index, reason) in ConnectionRefusal::VARIANTS.iter().copied().enumerate() {
             assert_eq!(reason as usize, index, "{}", reason.as_str());
         }
-        for (index, reason) in ConnectionEnd::ALL.into_iter().enumerate() {
+        for (index, reason) in ConnectionEnd::VARIANTS.iter().copied().enumerate() {
             assert_eq!(reason as usize, index, "{}", reason.as_str());
         }
     }

@@ -3,6 +3,7 @@
 use super::{CONNECTIONS, CONNECTIONS_ENDED, CONNECTIONS_REFUSED, Counter, Gauge, HTTP_SERVER_ACTIVE_REQUESTS, Metrics};
 use crate::telemetry::outcomes::CounterHandle;
 use std::sync::Arc;
+use strum::{EnumCount, IntoStaticStr, VariantArray};
 
 /// The metrics of a listener.
 #[derive(Debug)]
@@ -10,12 +11,13 @@ pub struct ListenerMetrics {
     pub connections: Gauge,
     pub active_requests: Gauge,
     pub(crate) outcomes: CounterHandle,
-    refusal_counters: [Counter; ConnectionRefusal::ALL.len()],
-    end_counters: [Counter; ConnectionEnd::ALL.len()],
+    refusal_counters: [Counter; ConnectionRefusal::COUNT],
+    end_counters: [Counter; ConnectionEnd::COUNT],
 }
 
 /// Why the node closed a connection that it served, or why the connection failed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumCount, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum ConnectionEnd {
     /// No request for longer than `keep_alive`.
     Idle,
@@ -28,6 +30,7 @@ pub enum ConnectionEnd {
     /// The data was not HTTP.
     Malformed,
     /// Too many control frames of HTTP/2.
+    #[strum(serialize = "h2_flood")]
     Flood,
     /// The caller disconnected during a request, or the network failed.
     Broken,
@@ -36,25 +39,14 @@ pub enum ConnectionEnd {
 }
 
 impl ConnectionEnd {
-    pub(super) const ALL: [Self; 8] =
-        [Self::Idle, Self::HeadTimeout, Self::WriteStall, Self::HeadTooLarge, Self::Malformed, Self::Flood, Self::Broken, Self::Memory];
-
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Idle => "idle",
-            Self::HeadTimeout => "head_timeout",
-            Self::WriteStall => "write_stall",
-            Self::HeadTooLarge => "head_too_large",
-            Self::Malformed => "malformed",
-            Self::Flood => "h2_flood",
-            Self::Broken => "broken",
-            Self::Memory => "memory",
-        }
+        self.into()
     }
 }
 
 /// Why a connection was closed before its first request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumCount, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum ConnectionRefusal {
     /// The node's maximum number of connections is open.
     NodeFull,
@@ -76,30 +68,8 @@ pub enum ConnectionRefusal {
 }
 
 impl ConnectionRefusal {
-    pub(super) const ALL: [Self; 9] = [
-        Self::NodeFull,
-        Self::ListenerFull,
-        Self::AddressFull,
-        Self::ProxyHeader,
-        Self::TlsHandshake,
-        Self::Slow,
-        Self::Draining,
-        Self::Resources,
-        Self::Overloaded,
-    ];
-
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::NodeFull => "node_full",
-            Self::ListenerFull => "listener_full",
-            Self::AddressFull => "address_full",
-            Self::ProxyHeader => "proxy_header",
-            Self::TlsHandshake => "tls_handshake",
-            Self::Slow => "slow",
-            Self::Draining => "draining",
-            Self::Resources => "resources",
-            Self::Overloaded => "overloaded",
-        }
+        self.into()
     }
 }
 
@@ -109,8 +79,14 @@ impl ListenerMetrics {
             connections: metrics.gauge(&CONNECTIONS, &[listener]),
             active_requests: metrics.gauge(&HTTP_SERVER_ACTIVE_REQUESTS, &[listener]),
             outcomes: CounterHandle::default(),
-            refusal_counters: ConnectionRefusal::ALL.map(|reason| metrics.counter(&CONNECTIONS_REFUSED, &[listener, reason.as_str()])),
-            end_counters: ConnectionEnd::ALL.map(|reason| metrics.counter(&CONNECTIONS_ENDED, &[listener, reason.as_str()])),
+            refusal_counters: std::array::from_fn(|at| {
+                let reason = ConnectionRefusal::VARIANTS[at];
+                metrics.counter(&CONNECTIONS_REFUSED, &[listener, reason.as_str()])
+            }),
+            end_counters: std::array::from_fn(|at| {
+                let reason = ConnectionEnd::VARIANTS[at];
+                metrics.counter(&CONNECTIONS_ENDED, &[listener, reason.as_str()])
+            }),
         }
     }
 

@@ -2,11 +2,12 @@
 
 use super::{Counter, Gauge, Metrics, OVERLOAD_LIMIT, OVERLOAD_REFUSALS};
 use config::{Importance, LimitMode};
+use strum::{EnumCount, VariantArray};
 
 #[derive(Debug)]
 pub struct OverloadMetrics {
     pub limit: Gauge,
-    refusals: [Counter; Importance::ALL.len()],
+    refusals: [Counter; Importance::COUNT],
 }
 
 impl OverloadMetrics {
@@ -14,7 +15,10 @@ impl OverloadMetrics {
         let mode = if mode == LimitMode::Enforce { "enforce" } else { "shadow" };
         Self {
             limit: metrics.gauge(&OVERLOAD_LIMIT, &[service]),
-            refusals: Importance::ALL.map(|importance| metrics.counter(&OVERLOAD_REFUSALS, &[service, importance.as_str(), mode])),
+            refusals: std::array::from_fn(|at| {
+                let importance = Importance::VARIANTS[at];
+                metrics.counter(&OVERLOAD_REFUSALS, &[service, importance.as_str(), mode])
+            }),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use api::{outcomes::SubjectKind, problems::Severity};
 use std::time::Duration;
+use strum::VariantArray;
 
 pub struct KindFacts {
     /// The problem's name in the admin API and in `shoal_problems`. A released name does not change.
@@ -18,14 +19,12 @@ pub struct KindFacts {
 macro_rules! kinds {
     ($($kind:ident $name:literal $severity:ident $delay:literal $title:literal $next:literal;)*) => {
         /// The kinds of problems, in the order in which they are shown: causes before their effects.
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
         pub enum ProblemKind {
             $($kind,)*
         }
 
         impl ProblemKind {
-            pub const ALL: &[Self] = &[$(Self::$kind,)*];
-
             pub fn facts(self) -> KindFacts {
                 let (name, severity, delay, title, next) = match self {
                     $(Self::$kind => ($name, Severity::$severity, $delay, $title, $next),)*
@@ -178,7 +177,7 @@ mod tests {
     fn the_manual_lists_each_kind_with_its_severity() {
         let page = include_str!("../../../../../docs/reference/problems.md");
         let (problems, notes) = page.split_once("## Notes").expect("a section for notes");
-        for KindFacts { name, severity, .. } in ProblemKind::ALL.iter().map(|kind| kind.facts()) {
+        for KindFacts { name, severity, .. } in ProblemKind::VARIANTS.iter().map(|kind| kind.facts()) {
             let section = if severity == Severity::Problem { problems } else { notes };
             assert!(section.contains(&format!("| `{name}` |")), "{name}");
         }

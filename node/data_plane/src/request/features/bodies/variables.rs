@@ -93,7 +93,7 @@ impl RequestValues<'_> {
             "method" => Some(self.method.as_str().into()),
             "status" => self.status.map(Value::from),
             _ => {
-                let variable = RequestVariable::ALL.into_iter().find(|variable| variable.as_str() == name)?;
+                let variable: RequestVariable = name.parse().ok()?;
                 self.text(&ValueTemplatePart::Variable(variable)).map(|text| Value::from(&*text))
             }
         }

@@ -310,10 +310,11 @@ fn forwarded_targets(value: &HeaderValue) -> impl Iterator<Item = &[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use strum::VariantArray;
 
     #[test]
     fn every_placeholder_but_the_id_of_the_request_is_in_the_key() {
-        for variable in RequestVariable::ALL {
+        for &variable in RequestVariable::VARIANTS {
             assert_eq!(is_keyed(&ValueTemplatePart::Variable(variable)), variable != RequestVariable::RequestId, "{variable:?}");
         }
     }

@@ -2,12 +2,13 @@
 
 use super::ContentCoding;
 use http::{HeaderMap, header};
+use strum::{EnumCount, VariantArray};
 
 /// The weights of `Accept-Encoding`, in thousandths. 0 means that a coding is not accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct AcceptedCodings {
-    /// The weight of each coding, in the order of [`ContentCoding::ALL`].
-    weights: [u16; ContentCoding::ALL.len()],
+    /// The weight of each coding, in the order of the variants of [`ContentCoding`].
+    weights: [u16; ContentCoding::COUNT],
     /// The weight of an uncompressed response. `None` if the caller gives none, which accepts it after all others.
     original: Option<u16>,
 }
@@ -16,7 +17,7 @@ impl AcceptedCodings {
     /// Parses `Accept-Encoding`. Without the field no coding is accepted: the standard allows any then, but many such callers can decode
     /// none. Entries that cannot be understood accept nothing either.
     pub(super) fn of(headers: &HeaderMap) -> Self {
-        let mut named = [None; ContentCoding::ALL.len()];
+        let mut named = [None; ContentCoding::COUNT];
         let mut original = None;
         let mut others = None;
         let lines = headers.get_all(header::ACCEPT_ENCODING).into_iter().filter_map(|line| line.to_str().ok());
@@ -29,7 +30,7 @@ impl AcceptedCodings {
                 "*" => others = Some(weight),
                 "x-gzip" => named[ContentCoding::Gzip as usize] = Some(weight),
                 name => {
-                    if let Some(coding) = ContentCoding::ALL.into_iter().find(|coding| coding.name() == name) {
+                    if let Some(coding) = ContentCoding::VARIANTS.iter().copied().find(|coding| coding.name() == name) {
                         named[coding as usize] = Some(weight);
                     }
                 }
@@ -54,7 +55,7 @@ impl AcceptedCodings {
 
     /// Returns the codings that the caller weights at least as high as no compression, the best first.
     pub(super) fn in_order(&self) -> Vec<ContentCoding> {
-        let mut codings = ContentCoding::ALL.to_vec();
+        let mut codings = ContentCoding::VARIANTS.to_vec();
         codings.retain(|coding| self.weights[*coding as usize] >= self.original.unwrap_or_default().max(1));
         codings.sort_by_key(|coding| std::cmp::Reverse(self.weights[*coding as usize]));
         codings
@@ -64,7 +65,7 @@ impl AcceptedCodings {
     pub(super) fn preferred(&self) -> Option<ContentCoding> {
         let weight = |coding: &ContentCoding| self.weights[*coding as usize];
         // Of equal ones, `max_by_key` returns the last.
-        let best = ContentCoding::ALL.into_iter().rev().max_by_key(weight)?;
+        let best = ContentCoding::VARIANTS.iter().copied().rev().max_by_key(weight)?;
         (weight(&best) > 0 && weight(&best) >= self.original.unwrap_or_default()).then_some(best)
     }
 }

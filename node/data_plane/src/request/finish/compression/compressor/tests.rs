@@ -2,6 +2,7 @@ use super::*;
 use crate::{bodies::memory::MemoryBudget, telemetry::metrics::Counter};
 use futures_util::task::noop_waker_ref;
 use std::{collections::VecDeque, io::Read as _};
+use strum::VariantArray;
 
 /// A test body that yields the listed frames in order. A `None` entry makes one poll return `Pending`.
 struct Scripted(VecDeque<Option<Result<Frame<Bytes>, ResponseError>>>);
@@ -48,7 +49,7 @@ fn decoded(coding: ContentCoding, body: &[u8]) -> String {
 
 #[test]
 fn a_pause_of_the_endpoint_sends_all_that_came_before() {
-    for coding in ContentCoding::ALL {
+    for &coding in ContentCoding::VARIANTS {
         let mut source = Scripted([None, data("one "), data("two "), None, None, data("three"), None].into());
         let (mut compressor, mut cx) = (compressor(coding), Context::from_waker(noop_waker_ref()));
         let mut sent = Vec::new();
@@ -70,7 +71,7 @@ fn a_pause_of_the_endpoint_sends_all_that_came_before() {
 
 #[test]
 fn a_large_body_is_compressed_in_turns() {
-    for coding in ContentCoding::ALL {
+    for &coding in ContentCoding::VARIANTS {
         let text: String = (0..40_000).map(|number| format!("{number} ")).collect();
         let mut source = Scripted([data(text.clone())].into());
         let (mut compressor, mut cx) = (compressor(coding), Context::from_waker(noop_waker_ref()));
@@ -110,7 +111,7 @@ fn trailers_and_errors_follow_the_data() {
 
 #[test]
 fn a_fixed_response_is_compressed_at_once() {
-    for coding in ContentCoding::ALL {
+    for &coding in ContentCoding::VARIANTS {
         let body = compressor(coding).compress_whole(&b"yes ".repeat(1000));
         assert!(decoded(coding, &body) == "yes ".repeat(1000) && body.len() < 100, "{coding:?}: {} bytes", body.len());
     }

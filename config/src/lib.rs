@@ -15,6 +15,7 @@ pub mod check;
 pub mod descriptor_table;
 mod diff;
 pub mod documents;
+mod error_code;
 mod expression;
 pub mod file;
 mod findings;
@@ -67,6 +68,7 @@ pub use documents::{
     CarriedFiles, DOCUMENT_MAX, Document, DocumentContent, MAIN_DOCUMENT, check_document_name, is_among, is_within_confinement,
     matches_document, with_plain_line_ends,
 };
+pub use error_code::{ErrorClass, ErrorCode};
 pub use expression::{Expression, Input, InputForm, InputRead, InputValue, RequestInputs};
 pub use file::{json_schema::json_schema, manual::manual};
 pub use gateway::*;

@@ -7,7 +7,7 @@ use super::{
     value::{OneOrMany, SpannedList},
     value_schema::{TextSchema, ValueSchema},
 };
-use crate::{BanCause, BanKeyKind, COUNTED_CODES, LimitMode, Rate, problem::codes};
+use crate::{BanCause, BanKeyKind, LimitMode, Rate, problem::codes};
 use ipnet::IpNet;
 use std::time::Duration;
 use toml::de::DeValue;
@@ -45,12 +45,12 @@ impl ConfigValue for BanCause {
         match node.value {
             DeValue::Integer(_) => Some(Self::Status(BoundedInt::<300, 499>::read(node, r)?.get())),
             DeValue::String(text) => {
-                let code = COUNTED_CODES.into_iter().find(|code| code == text);
-                if code.is_none() {
+                let cause = text.parse().ok().and_then(Self::of_code);
+                if cause.is_none() {
                     let problem = r.problems.error(codes::BAD_STATUS, node.at, format!("a ban cannot count `{text}`"));
                     problem.help("write a status without quotes, as in 401, or the code of an error that is the caller's, as in \"E4011\"");
                 }
-                code.map(Self::Code)
+                cause
             }
             _ => r.wrong_type(node, &Self::schema()),
         }

@@ -1,6 +1,6 @@
 //! Rules by which callers are banned.
 
-use crate::{LimitMode, Rate, SourceLocation};
+use crate::{ErrorClass, ErrorCode, LimitMode, Rate, SourceLocation};
 use ipnet::IpNet;
 use serde::Serialize;
 use std::{net::IpAddr, sync::Arc, time::Duration};
@@ -9,16 +9,6 @@ pub const BAN_DURATION_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 /// The rule name that logs and lists show for a ban that an operator has added.
 pub const OPERATOR_BAN: &str = "operator";
-
-/// The error codes that a ban rule can count: all that the caller causes, except the refusal by a ban and errors for a request head that
-/// cannot be parsed.
-pub const COUNTED_CODES: [&str; 62] = [
-    "E4000", "E4001", "E4002", "E4003", "E4004", "E4005", "E4006", "E4007", "E4008", "E4010", "E4011", "E4012", "E4013", "E4014", "E4015",
-    "E4016", "E4017", "E4030", "E4031", "E4032", "E4033", "E4034", "E4035", "E4036", "E4037", "E4038", "E4039", "E4040", "E4041", "E4042",
-    "E4043", "E4044", "E4045", "E4046", "E4047", "E4048", "E4050", "E4051", "E4052", "E4053", "E4080", "E4082", "E4090", "E4100", "E4120",
-    "E4130", "E4150", "E4151", "E4152", "E4160", "E4210", "E4220", "E4290", "E4291", "E4292", "E4293", "E4300", "E4301", "E4302", "E4303",
-    "E4304", "E4990",
-];
 
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct BanRule {
@@ -54,7 +44,18 @@ impl BanRoute {
 #[serde(untagged)]
 pub enum BanCause {
     Status(u16),
-    Code(&'static str),
+    Code(ErrorCode),
+}
+
+impl BanCause {
+    /// Returns `None` for a code that a ban rule cannot count. It can count all errors that the caller causes, except the refusal by a ban
+    /// and errors for a request head that cannot be parsed.
+    pub(crate) fn of_code(code: ErrorCode) -> Option<Self> {
+        match code {
+            ErrorCode::Banned | ErrorCode::HeadTooSlow | ErrorCode::HeadTooLarge | ErrorCode::UriTooLong => None,
+            _ => (code.class() == ErrorClass::Caller).then_some(Self::Code(code)),
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -71,7 +72,7 @@ impl BanRule {
     }
 
     /// Whether a response with this status and shoal error code counts towards a ban under this rule.
-    pub fn counts(&self, status: u16, code: Option<&str>) -> bool {
+    pub fn counts(&self, status: u16, code: Option<ErrorCode>) -> bool {
         self.count.iter().any(|cause| match cause {
             BanCause::Status(counted) => *counted == status,
             BanCause::Code(counted) => Some(*counted) == code,
@@ -86,5 +87,20 @@ impl BanRule {
 
     pub fn is_shadow(&self) -> bool {
         self.mode == LimitMode::Shadow
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_can_count_every_error_of_a_caller_whose_request_was_read_except_a_ban() {
+        let uncounted = ["E4081", "E4140", "E4294", "E4310"];
+
+        for code in ErrorCode::all() {
+            let is_counted = code.as_str().starts_with("E4") && !uncounted.contains(&code.as_str());
+            assert_eq!(BanCause::of_code(code), is_counted.then_some(BanCause::Code(code)), "{code}");
+        }
     }
 }

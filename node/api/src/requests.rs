@@ -1,6 +1,7 @@
 //! The admin API's types for searching the recent requests that nodes keep in memory.
 
 use super::SilentMember;
+use config::ErrorCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -165,6 +166,13 @@ pub struct RecentRequest {
     /// Further fields of the access log, which a member of a later release may have.
     #[serde(flatten)]
     pub further: Map<String, Value>,
+}
+
+impl RecentRequest {
+    /// Parses `error_code`. Returns `None` also for an OAuth error, and for a code that only a member of another release knows.
+    pub fn known_error_code(&self) -> Option<ErrorCode> {
+        self.error_code.as_deref()?.parse().ok()
+    }
 }
 
 /// One attempt at an endpoint.

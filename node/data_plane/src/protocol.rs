@@ -2,7 +2,6 @@
 
 pub mod caller_address;
 pub(crate) mod content_coding;
-pub mod error_codes;
 pub mod field_values;
 pub(crate) mod grpc_prefix;
 pub mod head_checks;

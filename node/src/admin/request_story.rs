@@ -1,10 +1,10 @@
 //! Describes in sentences how one recent request was handled.
 
 use api::requests::{RecentRequest, RequestAttempt};
+use config::ErrorCode;
 use data_plane::{
     bodies::cost::CostBasis,
     cache::outcome::{CacheResult, NotStored},
-    protocol::error_codes,
 };
 
 /// Describes a request as pairs of a topic and a sentence. A topic is empty if the sentence continues the one before.
@@ -88,7 +88,7 @@ fn condition(record: &RecentRequest) -> Option<String> {
 fn ban(record: &RecentRequest) -> Option<String> {
     let rule = record.ban.as_deref()?;
     let by = if rule == config::OPERATOR_BAN { "an operator".into() } else { format!("the rule {}", printable(rule)) };
-    Some(if record.error_code.as_deref() == Some("E4294") {
+    Some(if record.known_error_code() == Some(ErrorCode::Banned) {
         format!("the caller is banned by {by}")
     } else {
         format!("{by} would refuse the caller outside shadow mode")
@@ -160,8 +160,8 @@ fn response(record: &RecentRequest) -> String {
     let took = milliseconds(record.dur_ms);
     let Some(code) = record.error_code.as_deref() else { return format!("{}, after {took}", record.status) };
     // The first sentence says what happened; `shoal error` has the rest.
-    let meaning =
-        error_codes::meaning(code).map(|meaning| meaning.split_once(". ").map_or(meaning, |(first, _)| first).trim_end_matches('.'));
+    let meaning = record.known_error_code().map(ErrorCode::explanation);
+    let meaning = meaning.map(|meaning| meaning.split_once(". ").map_or(meaning, |(first, _)| first).trim_end_matches('.'));
     let meaning = meaning.map(|meaning| format!(": {meaning}")).unwrap_or_default();
     format!("{} {}, after {took}{meaning}", record.status, printable(code))
 }

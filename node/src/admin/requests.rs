@@ -3,9 +3,9 @@
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
 use crate::admin::request_story;
 use api::requests::{ClusterRequests, FoundRequests, RecentRequest};
+use config::ErrorCode;
 use data_plane::{
     membership::member_api::MemberAnswer,
-    request::Rejection,
     telemetry::{outcomes::OWN_PAGES, recent_requests::RecentRequests},
 };
 use std::collections::BTreeSet;
@@ -62,7 +62,7 @@ impl RequestFilter {
         };
         // A version is written ROUTE@VERSION, and an operation ROUTE:OPERATION.
         let has_route = |wanted: &String| {
-            let is_unmatched = record.error_code.as_deref() == Some(Rejection::NoRoute.code());
+            let is_unmatched = record.known_error_code() == Some(ErrorCode::NoRoute);
             let rest = record.route.as_deref().unwrap_or(if is_unmatched { "" } else { OWN_PAGES }).strip_prefix(wanted.as_str());
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', ':']))
         };

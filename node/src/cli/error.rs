@@ -1,11 +1,10 @@
 //! `shoal error`: explains error codes. It needs no running node.
 //!
-//! Codes from E1xxx to W4xxx are for configurations and are explained in `config`. E4xxx and E5xxx are for requests and are explained in
-//! `protocol/error_codes.rs`. This file explains E6xxx for commands and E9xxx for the admin API.
+//! Codes from E1xxx to W4xxx are for configurations and are explained in `config`. E4xxx and E5xxx are for requests and are explained by
+//! [`ErrorCode`]. This file explains E6xxx for commands and E9xxx for the admin API.
 
 use super::{CliError, Exit, Terminal};
-use ::config::explain_code;
-use data_plane::protocol::error_codes::REQUEST_ERRORS;
+use ::config::{ErrorCode, explain_code};
 
 pub(super) const USAGE: &str = "E6000";
 pub(super) const NO_FILE: &str = "E6001";
@@ -80,7 +79,8 @@ fn meaning(code: &str) -> Option<&'static str> {
 }
 
 fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
-    REQUEST_ERRORS.iter().chain(TABLE).copied()
+    let of_requests = ErrorCode::all().map(|code| (code.as_str(), code.explanation()));
+    of_requests.chain(TABLE.iter().copied())
 }
 
 /// Returns the known error code that equals `code`, as a `'static` string.
@@ -429,11 +429,16 @@ mod tests {
     }
 
     #[test]
+    fn every_code_of_a_request_is_explained() {
+        for code in ErrorCode::all() {
+            assert_eq!(meaning(code.as_str()), Some(code.explanation()), "{code}");
+        }
+    }
+
+    #[test]
     fn every_code_of_the_sources_is_explained() {
         let mut found = 0;
-        for source in
-            [include_str!("../../data_plane/src/request/rejection.rs"), include_str!("../admin/error.rs"), include_str!("error.rs")]
-        {
+        for source in [include_str!("../admin/error.rs"), include_str!("error.rs")] {
             let source = source.split("#[cfg(test)]").next().unwrap_or_default();
             for code in codes(source) {
                 found += 1;

@@ -271,7 +271,7 @@ impl ConfigValue for ErrorsChoice {
         let mut pages = Vec::new();
         for (key, table) in &written.0 {
             let selector = selector(key, r);
-            if matches!(selector, Some(ErrorSelector::Code(_))) && table.endpoint.value {
+            if matches!(selector, Some(ErrorSelector::Code(_) | ErrorSelector::UnknownCode(_))) && table.endpoint.value {
                 let problem = r.problems.error(codes::CONTRADICTION, table.endpoint.at, "responses of endpoints have no code of shoal");
                 problem.help("write a status as the key, such as 502");
             }
@@ -285,7 +285,10 @@ fn selector(key: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<ErrorSe
     Some(match key.as_bytes() {
         [class @ (b'4' | b'5'), b'x', b'x'] => ErrorSelector::Class(u16::from(class - b'0')),
         [b'4' | b'5', b'0'..=b'9', b'0'..=b'9'] => ErrorSelector::Status(key.parse().ok()?),
-        [b'E', b'4' | b'5', b'0'..=b'9', b'0'..=b'9', b'0'..=b'9'] => ErrorSelector::Code(Arc::clone(key)),
+        [b'E', b'4' | b'5', b'0'..=b'9', b'0'..=b'9', b'0'..=b'9'] => match key.parse() {
+            Ok(code) => ErrorSelector::Code(code),
+            Err(_) => ErrorSelector::UnknownCode(Arc::clone(key)),
+        },
         _ => {
             let problem = r.problems.error(codes::BAD_STATUS, key.at, format!("`{}` names no error", key.value));
             problem.help("write a status from 400 to 599, 4xx, 5xx, or a code such as E4290");

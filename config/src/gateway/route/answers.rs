@@ -1,6 +1,6 @@
 //! A route's response settings in addition to its action: static files, custom error pages, and cookie attributes.
 
-use crate::Revision;
+use crate::{ErrorCode, Revision};
 use serde::{Serialize, Serializer};
 use serde_json::{Map, json};
 use std::{path::PathBuf, sync::Arc};
@@ -52,7 +52,9 @@ pub struct ErrorPages(pub(crate) Vec<(ErrorSelector, ErrorPage)>);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum ErrorSelector {
     /// The error code with which shoal rejects a request, such as `E4290` for an exceeded rate limit.
-    Code(Arc<str>),
+    Code(ErrorCode),
+    /// A well-formed error code that this release does not have, perhaps one of a later release. It matches no error.
+    UnknownCode(Arc<str>),
     Status(u16),
     /// A class of statuses by its first digit, such as 5 for `5xx`.
     Class(u16),
@@ -69,8 +71,8 @@ pub struct ErrorPage {
 
 impl ErrorPages {
     /// Returns the most specific custom error page for an error that shoal itself generates.
-    pub fn for_own(&self, status: u16, code: &str) -> Option<&ErrorPage> {
-        let by_code = self.0.iter().find(|(selector, _)| matches!(selector, ErrorSelector::Code(own) if **own == *code));
+    pub fn for_own(&self, status: u16, code: ErrorCode) -> Option<&ErrorPage> {
+        let by_code = self.0.iter().find(|(selector, _)| *selector == ErrorSelector::Code(code));
         by_code.map(|(_, page)| page).or_else(|| self.for_status(status).next())
     }
 
@@ -88,6 +90,7 @@ impl ErrorPages {
     pub fn iter(&self) -> impl Iterator<Item = (String, &ErrorPage)> {
         self.0.iter().map(|(selector, page)| match selector {
             ErrorSelector::Code(code) => (code.to_string(), page),
+            ErrorSelector::UnknownCode(text) => (text.to_string(), page),
             ErrorSelector::Status(status) => (status.to_string(), page),
             ErrorSelector::Class(class) => (format!("{class}xx"), page),
         })

@@ -29,6 +29,7 @@ use crate::{
     },
 };
 use cluster::{BoxStream, lock};
+use config::ErrorCode;
 use futures_util::FutureExt as _;
 use rustls::server::Acceptor;
 use std::{
@@ -264,10 +265,10 @@ fn count_end(ended: Result<(), ConnectionEnd>, caller: &ConnectionContext, h2: b
 /// The log entry for an HTTP/2 connection that was closed because of what its caller sent. HTTP/1 answers such errors with a response.
 fn unreadable_cause(ended: ConnectionEnd, timer: &ConnectionTimer) -> Option<UnreadableCause> {
     let (code, reason) = match ended {
-        ConnectionEnd::Malformed => ("E4000", "what was sent is not HTTP/2"),
-        ConnectionEnd::HeadTooLarge => ("E4310", "the head of a request is too large"),
-        ConnectionEnd::Flood => ("E4000", "too many control frames"),
-        ConnectionEnd::HeadTimeout if timer.is_in_head() => ("E4081", "the head of a request took too long"),
+        ConnectionEnd::Malformed => (ErrorCode::MalformedRequest, "what was sent is not HTTP/2"),
+        ConnectionEnd::HeadTooLarge => (ErrorCode::HeadTooLarge, "the head of a request is too large"),
+        ConnectionEnd::Flood => (ErrorCode::MalformedRequest, "too many control frames"),
+        ConnectionEnd::HeadTimeout if timer.is_in_head() => (ErrorCode::HeadTooSlow, "the head of a request took too long"),
         _ => return None,
     };
     Some(UnreadableCause { status: None, code, reason, proto: "HTTP/2" })

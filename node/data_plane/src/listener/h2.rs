@@ -14,7 +14,7 @@ use crate::{
     telemetry::{metrics::ConnectionEnd, request_id::X_REQUEST_ID, unreadable_requests::UnreadableCause},
 };
 use bytes::Bytes;
-use config::unix_seconds;
+use config::{ErrorCode, unix_seconds};
 use h2::{
     Reason, RecvStream,
     server::{Connection, Handshake, SendResponse},
@@ -51,7 +51,7 @@ const LINGER_MAX: usize = 4 * 1024 * 1024;
 /// The log entry for a request that the HTTP/2 codec refuses: its head is malformed, or too many streams are open.
 const REFUSED: UnreadableCause = UnreadableCause {
     status: None,
-    code: "E4000",
+    code: ErrorCode::MalformedRequest,
     reason: "the head of the request is malformed, or the connection has too many concurrent streams",
     proto: "HTTP/2",
 };

@@ -12,7 +12,7 @@ use cluster::{
     bans::{Ban, BanKeeper, BanKey, BanMessage, BanSubject, BanTable, BanTime, Received, TEXT_MAX, address_subject, subject_network},
     lock,
 };
-use config::{BanKeyKind, BanRule, GatewayConfig, OPERATOR_BAN};
+use config::{BanKeyKind, BanRule, ErrorCode, GatewayConfig, OPERATOR_BAN};
 use ipnet::IpNet;
 use std::{
     collections::BTreeSet,
@@ -153,7 +153,7 @@ impl Bans {
         &self,
         settings: &BanSettings,
         caller: BanCaller<'_>,
-        (status, code): (u16, Option<&str>),
+        (status, code): (u16, Option<ErrorCode>),
         at: StruckAt<'_>,
         time: BanTime,
     ) {
@@ -214,17 +214,5 @@ impl Bans {
 
     pub fn table(&self) -> RwLockReadGuard<'_, BanTable> {
         self.table.read().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::protocol::error_codes::REJECTION_CODES;
-
-    #[test]
-    fn rules_can_count_every_error_of_a_caller_whose_request_was_read_except_a_ban() {
-        let uncounted = ["E4081", "E4140", "E4294", "E4310"];
-        let counted = REJECTION_CODES.into_iter().filter(|code| code.starts_with("E4") && !uncounted.contains(code));
-        assert_eq!(Vec::from_iter(counted), config::COUNTED_CODES);
     }
 }

@@ -31,6 +31,7 @@ use crate::{
     telemetry::{request_id::RequestId, traces::Trace},
 };
 use cluster::World;
+use config::ErrorCode;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header, request::Parts};
 use report::EndedRequest;
 use std::{
@@ -210,7 +211,7 @@ impl RequestContext {
                 // The endpoint is not the cause.
                 self.attempts.broken_off = Some(None);
             }
-            None if lacks_declared_bytes => _ = self.report.error_code.get_or_insert(rejection::CALLER_GONE),
+            None if lacks_declared_bytes => _ = self.report.error_code.get_or_insert(ErrorCode::CallerGone),
             None => {}
         }
     }
@@ -233,7 +234,7 @@ impl Drop for RequestContext {
         // Without a status no response was begun: the caller closed its connection first.
         let status = report.status.unwrap_or_else(|| {
             connection.environment.connections.count_if_panicking();
-            report.error_code = Some(rejection::CALLER_GONE);
+            report.error_code = Some(ErrorCode::CallerGone);
             rejection::caller_gone_status()
         });
         let failure = attempts.broken_off.flatten().filter(|failure| !connection.excuses(*failure));

@@ -1,6 +1,6 @@
 //! The list of errors that shoal itself answers with. Only this module gives them a status.
 //!
-//! `protocol/error_codes.rs` explains the error codes.
+//! [`ErrorCode`] lists and explains the error codes.
 
 mod account_refusal;
 mod body_fault;
@@ -20,7 +20,7 @@ mod value_refusal;
 pub(crate) use account_refusal::AccountRefusal;
 pub use credential_refusal::CredentialRefusal;
 use credential_refusal::REVOKED_CERTIFICATE;
-pub(crate) use cut_response::{CALLER_GONE, ResponseCut, caller_gone_status, response_error_code};
+pub(crate) use cut_response::{ResponseCut, caller_gone_status, response_error_code};
 pub(crate) use file_refusal::FileRefusal;
 use kinds::{GrpcCode, RejectionKind, shape};
 pub(crate) use login_refusal::LoginRefusal;
@@ -45,7 +45,7 @@ use crate::{
 };
 use actors::credentials::{identity::AccessDenial, session::SessionFault};
 use bytes::Bytes;
-use config::Importance;
+use config::{ErrorCode, Importance};
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use std::{borrow::Cow, time::Duration};
 
@@ -198,7 +198,7 @@ impl Rejection {
         self.shape().status
     }
 
-    pub fn code(&self) -> &'static str {
+    pub fn code(&self) -> ErrorCode {
         self.shape().code
     }
 
@@ -423,7 +423,7 @@ impl Rejection {
         let extra = with_client.as_deref().unwrap_or(extra);
         let body = ProblemDocument {
             status: shape.status,
-            code: shape.code,
+            code: shape.code.as_str(),
             kind: &kind.uri(shape.code),
             title: shape.title,
             detail: Some(&self.detail()),
@@ -452,7 +452,7 @@ enum ProblemType {
 }
 
 impl ProblemType {
-    fn uri(&self, code: &'static str) -> Cow<'static, str> {
+    fn uri(&self, code: ErrorCode) -> Cow<'static, str> {
         match self {
             Self::Quota => "https://iana.org/assignments/http-problem-types#quota-exceeded".into(),
             Self::Code => format!("/errors/{code}").into(),

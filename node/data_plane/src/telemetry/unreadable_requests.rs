@@ -5,6 +5,7 @@
 //! counted by cause only.
 
 use cluster::lock;
+use config::ErrorCode;
 use http::StatusCode;
 use std::{
     collections::BTreeMap,
@@ -25,7 +26,7 @@ const KINDS_MAX: usize = 1024;
 pub(crate) struct UnreadableCause {
     /// The status of the node's response. `None` if the connection was closed without a response.
     pub(crate) status: Option<StatusCode>,
-    pub(crate) code: &'static str,
+    pub(crate) code: ErrorCode,
     pub(crate) reason: &'static str,
     /// The caller's HTTP version, such as `HTTP/2`.
     pub(crate) proto: &'static str,

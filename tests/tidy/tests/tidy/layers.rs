@@ -62,6 +62,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "revision",
             "vault_secret",
             "quota",
+            "error_code",
             "units",
             "unix_time",
             "secret",

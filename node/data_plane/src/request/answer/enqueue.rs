@@ -54,7 +54,11 @@ pub(in crate::request) async fn store(
     context.begin_call(CallPurpose::Enqueue, name, &HeaderMap::new());
     let changed = parts.extensions.get::<cache::ServiceHeaders>().map_or(&[][..], |names| &names.0);
     let stored = store_request(forward, queue_of(admitted), changed, admitted, context).await;
-    context.end_call(name, stored.as_ref().map_or_else(Rejection::code, |_| "stored"), stored.is_err());
+    let outcome = match &stored {
+        Ok(_) => "stored",
+        Err(rejection) => rejection.code().as_str(),
+    };
+    context.end_call(name, outcome, stored.is_err());
     stored.inspect_err(|_| forward.return_headers(parts))
 }
 

@@ -33,7 +33,7 @@ use crate::{
 };
 use actors::credentials::{identity::Identity, session::SessionFault};
 use cluster::bans::BanTime;
-use config::{ListenerConfig, Route};
+use config::{ErrorCode, ListenerConfig, Route};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, request::Parts, uri::PathAndQuery};
 use std::{
     net::IpAddr,
@@ -86,7 +86,7 @@ pub struct RequestReport {
     pub(super) time_to_head: Duration,
     /// Whether the length of the response is not known in advance: a stream may never end.
     pub(crate) has_unknown_length: bool,
-    pub(super) error_code: Option<&'static str>,
+    pub(super) error_code: Option<ErrorCode>,
     /// The error that a client of `/auth` got, by its name in OAuth 2.0.
     pub(crate) oauth_error: Option<&'static str>,
     pub(crate) bytes_out: u64,
@@ -164,7 +164,12 @@ impl RequestReport {
     }
 
     pub(crate) fn is_refused_by_ban(&self) -> bool {
-        self.error_code == Some(Rejection::Banned(Duration::ZERO).code())
+        self.error_code == Some(ErrorCode::Banned)
+    }
+
+    /// Returns what logs and spans show as the error code: shoal's own, or else the OAuth error of the token service.
+    pub(super) fn error_text(&self) -> Option<&'static str> {
+        self.error_code.map(ErrorCode::as_str).or(self.oauth_error)
     }
 
     /// Returns the request's path as the caller sent it.
@@ -344,7 +349,7 @@ impl RequestReport {
             query: self.target.as_ref().and_then(PathAndQuery::query),
             route: self.route.as_ref().map(|live| live.route.id.as_str()),
             status,
-            error_code: self.error_code.or(self.oauth_error),
+            error_code: self.error_text(),
             bytes_in,
             bytes_out: self.bytes_out,
             duration,

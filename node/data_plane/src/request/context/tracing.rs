@@ -19,6 +19,7 @@ use crate::{
         },
     },
 };
+use config::ErrorCode;
 use http::{HeaderMap, HeaderValue, StatusCode, header, uri::PathAndQuery};
 use std::time::Duration;
 
@@ -162,7 +163,7 @@ impl RequestReport {
             path: self.path(),
             template: self.route.as_ref().map(|live| live.metrics.template()),
             status: self.status.map(|status| status.as_u16()),
-            broken_off: attempts.broken_off.map(|_| self.error_code.unwrap_or("broken_off")),
+            broken_off: attempts.broken_off.map(|_| self.error_code.map_or("broken_off", ErrorCode::as_str)),
             client_ip: self.client_ip,
             peer: connection.peer,
             user_agent: user_agent.and_then(|user_agent| user_agent.to_str().ok()),
@@ -178,7 +179,7 @@ impl RequestReport {
                 ("service", service),
                 ("client", self.identity.as_ref().map(|identity| &*identity.client.name)),
                 ("limit", self.limit.as_ref().map(config::LimitName::as_str)),
-                ("error_code", self.error_code.or(self.oauth_error)),
+                ("error_code", self.error_text()),
             ],
         };
         let mut spans = Vec::with_capacity(SPANS_SIZE);

@@ -24,7 +24,7 @@ pub(in crate::request) fn rejection_response(rejection: Rejection, context: &Req
     if is_foreign {
         replace_foreign(&mut response, pages, context);
     } else if let Some(page) = pages.for_own(response.status().as_u16(), code) {
-        replace(&mut response, page, code, title, context);
+        replace(&mut response, page, code.as_str(), title, context);
     }
     response
 }

@@ -1,19 +1,24 @@
 //! The responses for what a route with `account` refuses.
 
 use super::{GrpcCode, RejectionKind, shape};
+use config::ErrorCode;
 use http::StatusCode;
 
 pub(crate) use crate::records::clients::accounts::AccountRefusal;
 impl AccountRefusal {
     pub(super) fn kind(self) -> RejectionKind {
         match self {
-            Self::BadBody => shape(StatusCode::BAD_REQUEST, "E4007", "not a request for a key", GrpcCode::InvalidArgument),
-            Self::NoSubject | Self::Closed => shape(StatusCode::FORBIDDEN, "E4302", "no account", GrpcCode::PermissionDenied),
-            Self::NoPage | Self::NoKey => shape(StatusCode::NOT_FOUND, "E4048", "not in this account", GrpcCode::NotFound),
-            Self::TooManyKeys | Self::TooManyChanges | Self::NotRotatable => {
-                shape(StatusCode::CONFLICT, "E4090", "no further key", GrpcCode::FailedPrecondition)
+            Self::BadBody => {
+                shape(StatusCode::BAD_REQUEST, ErrorCode::InvalidKeyRequest, "not a request for a key", GrpcCode::InvalidArgument)
             }
-            Self::NotStored => shape(StatusCode::SERVICE_UNAVAILABLE, "E5315", "keys cannot be changed", GrpcCode::Unavailable),
+            Self::NoSubject | Self::Closed => shape(StatusCode::FORBIDDEN, ErrorCode::NoAccount, "no account", GrpcCode::PermissionDenied),
+            Self::NoPage | Self::NoKey => shape(StatusCode::NOT_FOUND, ErrorCode::NotInAccount, "not in this account", GrpcCode::NotFound),
+            Self::TooManyKeys | Self::TooManyChanges | Self::NotRotatable => {
+                shape(StatusCode::CONFLICT, ErrorCode::NoFurtherKey, "no further key", GrpcCode::FailedPrecondition)
+            }
+            Self::NotStored => {
+                shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::AccountNotStored, "keys cannot be changed", GrpcCode::Unavailable)
+            }
         }
     }
 

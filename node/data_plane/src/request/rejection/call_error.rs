@@ -31,7 +31,7 @@ impl Rejection {
         let details = CallRejection {
             status: shape.grpc,
             message: &self.detail(),
-            code: shape.code,
+            code: shape.code.as_str(),
             request_id: request_id.as_str(),
             retry_after: self.retry_after(),
         };

@@ -1,7 +1,7 @@
 //! The extra JSON fields that an error response (RFC 9457) needs so that LLM and MCP clients show its text.
 
 use crate::{live::snapshot::LiveRoute, protocol::problem_document::ProblemValue};
-use config::CostSource;
+use config::{CostSource, ErrorCode};
 use serde_json::{Value, json};
 
 /// The JSON-RPC error code of a rejection. JSON-RPC leaves this code to servers.
@@ -14,7 +14,7 @@ pub(super) struct ClientForm {
 
 /// Returns the extra JSON fields that LLM or MCP clients need in an error response to show its text. `None` for a route that has no such
 /// clients.
-pub(super) fn of(live: &LiveRoute, title: &str, detail: &str, code: &str) -> Option<ClientForm> {
+pub(super) fn of(live: &LiveRoute, title: &str, detail: &str, code: ErrorCode) -> Option<ClientForm> {
     let route = &live.route;
     let counts_tokens =
         route.reported_cost.as_ref().is_some_and(|it| matches!(&it.source, CostSource::Json(fields) if fields.api.is_some()));

@@ -1,10 +1,8 @@
 //! The error codes for requests whose response was not completed. They appear in logs and metrics, and are never sent to a caller.
 
 use crate::request::response_body::ResponseError;
+use config::ErrorCode;
 use http::StatusCode;
-
-/// The error code of a request whose caller did not wait for the response.
-pub(crate) const CALLER_GONE: &str = "E4990";
 
 /// Returns the status that is logged, and never sent, if the caller did not wait for the response. It is nginx's 499.
 pub(crate) fn caller_gone_status() -> StatusCode {
@@ -23,22 +21,22 @@ pub(crate) enum ResponseCut {
 }
 
 impl ResponseCut {
-    pub(crate) fn code(self) -> &'static str {
+    pub(crate) fn code(self) -> ErrorCode {
         match self {
-            Self::Stalled => "E4082",
-            Self::Drained => "E5313",
-            Self::Memory => "E5300",
+            Self::Stalled => ErrorCode::CallerStalled,
+            Self::Drained => ErrorCode::CutByShutdown,
+            Self::Memory => ErrorCode::NodeOverloaded,
         }
     }
 }
 
 /// The error code of a response that broke off.
-pub(crate) fn response_error_code(error: &ResponseError) -> &'static str {
+pub(crate) fn response_error_code(error: &ResponseError) -> ErrorCode {
     match error {
-        ResponseError::Broken(_) => "E5022",
-        ResponseError::Deadline => "E5041",
-        ResponseError::Idle => "E5042",
-        ResponseError::SignedOut => "E4012",
+        ResponseError::Broken(_) => ErrorCode::ResponseAborted,
+        ResponseError::Deadline => ErrorCode::TotalTimeout,
+        ResponseError::Idle => ErrorCode::IdleTimeout,
+        ResponseError::SignedOut => ErrorCode::ExpiredOrRevokedCredentials,
         ResponseError::CallerStalled => ResponseCut::Stalled.code(),
     }
 }

@@ -1,6 +1,7 @@
 //! The errors of a route with `files`.
 
 use super::{GrpcCode, RejectionKind, shape};
+use config::ErrorCode;
 use http::StatusCode;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,10 +17,16 @@ pub enum FileRefusal {
 impl FileRefusal {
     pub(super) fn kind(self) -> RejectionKind {
         match self {
-            Self::Missing => shape(StatusCode::NOT_FOUND, "E4045", "no such file", GrpcCode::Unimplemented),
-            Self::Method => shape(StatusCode::METHOD_NOT_ALLOWED, "E4053", "files can only be read", GrpcCode::Unimplemented),
-            Self::Changed => shape(StatusCode::PRECONDITION_FAILED, "E4120", "file has changed", GrpcCode::FailedPrecondition),
-            Self::Unreadable => shape(StatusCode::SERVICE_UNAVAILABLE, "E5307", "file cannot be read", GrpcCode::Unavailable),
+            Self::Missing => shape(StatusCode::NOT_FOUND, ErrorCode::FileNotFound, "no such file", GrpcCode::Unimplemented),
+            Self::Method => {
+                shape(StatusCode::METHOD_NOT_ALLOWED, ErrorCode::FileMethodNotAllowed, "files can only be read", GrpcCode::Unimplemented)
+            }
+            Self::Changed => {
+                shape(StatusCode::PRECONDITION_FAILED, ErrorCode::FileChanged, "file has changed", GrpcCode::FailedPrecondition)
+            }
+            Self::Unreadable => {
+                shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::FileUnreadable, "file cannot be read", GrpcCode::Unavailable)
+            }
         }
     }
 

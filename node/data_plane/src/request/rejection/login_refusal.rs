@@ -3,7 +3,7 @@
 use super::{GrpcCode, RejectionKind, shape};
 use crate::request::{RequestContext, ResponseBody};
 use bytes::Bytes;
-use config::percent;
+use config::{ErrorCode, percent};
 use http::{HeaderValue, Method, Response, StatusCode, header};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,10 +20,16 @@ pub enum LoginRefusal {
 impl LoginRefusal {
     pub(super) fn kind(self) -> RejectionKind {
         match self {
-            Self::Invalid => shape(StatusCode::BAD_REQUEST, "E4016", "login not completed", GrpcCode::Unauthenticated),
-            Self::Denied => shape(StatusCode::FORBIDDEN, "E4017", "login refused", GrpcCode::PermissionDenied),
-            Self::Unavailable => shape(StatusCode::SERVICE_UNAVAILABLE, "E5311", "login not possible", GrpcCode::Unavailable),
-            Self::NotSignedOut => shape(StatusCode::SERVICE_UNAVAILABLE, "E5312", "logout not completed", GrpcCode::Unavailable),
+            Self::Invalid => {
+                shape(StatusCode::BAD_REQUEST, ErrorCode::InvalidLoginRequest, "login not completed", GrpcCode::Unauthenticated)
+            }
+            Self::Denied => shape(StatusCode::FORBIDDEN, ErrorCode::LoginDenied, "login refused", GrpcCode::PermissionDenied),
+            Self::Unavailable => {
+                shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::LoginUnavailable, "login not possible", GrpcCode::Unavailable)
+            }
+            Self::NotSignedOut => {
+                shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::LogoutNotRecorded, "logout not completed", GrpcCode::Unavailable)
+            }
         }
     }
 
@@ -49,7 +55,7 @@ impl LoginRefusal {
     }
 }
 
-pub(in crate::request) fn help_line(code: &str, context: &RequestContext) -> String {
+pub(in crate::request) fn help_line(code: ErrorCode, context: &RequestContext) -> String {
     // The id may come from a proxy, and so from its caller.
     let id = percent::encode(context.request_id().as_str());
     format!("<p>If you ask for help, name the request <code>{id}</code> and the error {code}.</p>")

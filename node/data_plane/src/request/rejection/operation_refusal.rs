@@ -2,6 +2,7 @@
 
 use super::{GrpcCode, RejectionKind, shape};
 use crate::bodies::operation_name::UnclearBody;
+use config::ErrorCode;
 use http::StatusCode;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,12 +22,18 @@ pub enum OperationRefusal {
 impl OperationRefusal {
     pub(super) fn shape(self) -> RejectionKind {
         match self {
-            Self::Unclear(_) => shape(StatusCode::BAD_REQUEST, "E4005", "body can be read in two ways", GrpcCode::InvalidArgument),
-            Self::MediaType => shape(StatusCode::UNSUPPORTED_MEDIA_TYPE, "E4152", "body is not plain JSON", GrpcCode::Unimplemented),
-            Self::Unknown => shape(StatusCode::NOT_FOUND, "E4046", "no such operation", GrpcCode::Unimplemented),
-            Self::UnknownTool => shape(StatusCode::BAD_REQUEST, "E4006", "no such tool", GrpcCode::Unimplemented),
-            Self::ForeignOrigin => shape(StatusCode::FORBIDDEN, "E4300", "origin is not allowed", GrpcCode::PermissionDenied),
-            Self::SessionGone => shape(StatusCode::NOT_FOUND, "E4047", "session has ended", GrpcCode::NotFound),
+            Self::Unclear(_) => {
+                shape(StatusCode::BAD_REQUEST, ErrorCode::AmbiguousOperation, "body can be read in two ways", GrpcCode::InvalidArgument)
+            }
+            Self::MediaType => {
+                shape(StatusCode::UNSUPPORTED_MEDIA_TYPE, ErrorCode::BodyNotPlainJson, "body is not plain JSON", GrpcCode::Unimplemented)
+            }
+            Self::Unknown => shape(StatusCode::NOT_FOUND, ErrorCode::UnknownOperation, "no such operation", GrpcCode::Unimplemented),
+            Self::UnknownTool => shape(StatusCode::BAD_REQUEST, ErrorCode::UnknownTool, "no such tool", GrpcCode::Unimplemented),
+            Self::ForeignOrigin => {
+                shape(StatusCode::FORBIDDEN, ErrorCode::OriginNotAllowed, "origin is not allowed", GrpcCode::PermissionDenied)
+            }
+            Self::SessionGone => shape(StatusCode::NOT_FOUND, ErrorCode::UnknownMcpSession, "session has ended", GrpcCode::NotFound),
         }
     }
 

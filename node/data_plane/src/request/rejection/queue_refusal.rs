@@ -2,6 +2,7 @@
 
 use super::{GrpcCode, Rejection, RejectionKind, shape};
 use crate::queues::QueueRefusal;
+use config::ErrorCode;
 use http::StatusCode;
 use std::time::Duration;
 
@@ -10,18 +11,29 @@ pub(super) const RETRY_AFTER: Duration = Duration::from_secs(5);
 pub(super) fn kind(why: QueueRefusal) -> RejectionKind {
     match why {
         QueueRefusal::TooLarge => Rejection::BodyTooLarge.shape(),
-        QueueRefusal::IdTaken => {
-            shape(StatusCode::UNPROCESSABLE_ENTITY, "E4220", "key belongs to another request", GrpcCode::AlreadyExists)
+        QueueRefusal::IdTaken => shape(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            ErrorCode::IdempotencyKeyReused,
+            "key belongs to another request",
+            GrpcCode::AlreadyExists,
+        ),
+        QueueRefusal::Full => shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::QueueFull, "queue is full", GrpcCode::ResourceExhausted),
+        QueueRefusal::Unavailable => {
+            shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::QueueUnavailable, "queue cannot be written", GrpcCode::Unavailable)
         }
-        QueueRefusal::Full => shape(StatusCode::SERVICE_UNAVAILABLE, "E5303", "queue is full", GrpcCode::ResourceExhausted),
-        QueueRefusal::Unavailable => shape(StatusCode::SERVICE_UNAVAILABLE, "E5304", "queue cannot be written", GrpcCode::Unavailable),
-        QueueRefusal::Unconfirmed => {
-            shape(StatusCode::SERVICE_UNAVAILABLE, "E5305", "queue has not confirmed the request", GrpcCode::Unavailable)
-        }
-        QueueRefusal::UnknownTicket => shape(StatusCode::NOT_FOUND, "E4044", "no such request", GrpcCode::NotFound),
-        QueueRefusal::StateUnavailable => {
-            shape(StatusCode::SERVICE_UNAVAILABLE, "E5306", "state of the request not known", GrpcCode::Unavailable)
-        }
+        QueueRefusal::Unconfirmed => shape(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::QueueUnconfirmed,
+            "queue has not confirmed the request",
+            GrpcCode::Unavailable,
+        ),
+        QueueRefusal::UnknownTicket => shape(StatusCode::NOT_FOUND, ErrorCode::UnknownStatusUrl, "no such request", GrpcCode::NotFound),
+        QueueRefusal::StateUnavailable => shape(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::QueueStatusUnavailable,
+            "state of the request not known",
+            GrpcCode::Unavailable,
+        ),
     }
 }
 

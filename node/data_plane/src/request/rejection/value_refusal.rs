@@ -1,7 +1,7 @@
 //! Why a value of the caller or the request cannot choose a path or an operation, or fill a response.
 
 use super::{GrpcCode, Rejection, RejectionKind, shape};
-use config::ValueTemplatePart;
+use config::{ErrorCode, ValueTemplatePart};
 use http::StatusCode;
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -20,13 +20,21 @@ pub enum ValueRefusal {
 impl ValueRefusal {
     pub(super) fn kind(&self) -> RejectionKind {
         match self {
-            Self::Missing(_) | Self::NoSegment(_) => {
-                shape(StatusCode::FORBIDDEN, "E4303", "credential without a usable value", GrpcCode::PermissionDenied)
+            Self::Missing(_) | Self::NoSegment(_) => shape(
+                StatusCode::FORBIDDEN,
+                ErrorCode::UnusableCallerValue,
+                "credential without a usable value",
+                GrpcCode::PermissionDenied,
+            ),
+            Self::Unlisted(_) => {
+                shape(StatusCode::FORBIDDEN, ErrorCode::CallerNotListed, "caller is not served here", GrpcCode::PermissionDenied)
             }
-            Self::Unlisted(_) => shape(StatusCode::FORBIDDEN, "E4304", "caller is not served here", GrpcCode::PermissionDenied),
-            Self::Template(_) => {
-                shape(StatusCode::BAD_REQUEST, "E4008", "request lacks a value for the response", GrpcCode::InvalidArgument)
-            }
+            Self::Template(_) => shape(
+                StatusCode::BAD_REQUEST,
+                ErrorCode::MissingTemplateValue,
+                "request lacks a value for the response",
+                GrpcCode::InvalidArgument,
+            ),
         }
     }
 }

@@ -234,7 +234,7 @@ fn unreadable_field<'a>(field: LogField, line: &UnreadableLine<'a>) -> Option<Fi
         LogField::Msg => text("request refused unread"),
         LogField::RequestId => text(line.request_id?),
         LogField::Status => number(line.cause.status?.as_u16().into()),
-        LogField::ErrorCode => text(line.cause.code),
+        LogField::ErrorCode => text(line.cause.code.as_str()),
         LogField::Reason => text(line.cause.reason),
         LogField::Count => number(line.count),
         LogField::ClientIp => text(line.client_ip?.to_string()),

@@ -390,7 +390,7 @@ impl AccessLogPolicy {
         if let Some(status) = line.cause.status {
             count(out, b",\"status\":", status.as_u16().into());
         }
-        field(out, b",\"error_code\":", line.cause.code);
+        field(out, b",\"error_code\":", line.cause.code.as_str());
         field(out, b",\"reason\":", line.cause.reason);
         count(out, b",\"count\":", line.count);
         if let Some(client_ip) = line.client_ip {

@@ -12,10 +12,10 @@ use super::{
     TLS_CERT_NOT_AFTER, UPSTREAM_EJECTIONS, UPSTREAM_ENDPOINTS, UPSTREAM_PROBES,
 };
 use crate::{
-    protocol::{content_coding::ContentCoding, error_codes::REJECTION_CODES},
+    protocol::content_coding::ContentCoding,
     telemetry::{histogram::Histogram, outcomes::CounterHandle, request_sample::SampleSlot},
 };
-use config::unix_seconds;
+use config::{ErrorCode, unix_seconds};
 use http::{Method, StatusCode};
 use std::{
     collections::BTreeMap,
@@ -409,7 +409,7 @@ pub struct NodeMetrics {
     pub log_transfers_failed: Counter,
     /// Responses to requests that were for no service.
     responses: ResponseCounters,
-    rejections: CounterSlots<&'static str, 48>,
+    rejections: CounterSlots<ErrorCode, 48>,
     /// The byte counters of each coding, in the order of the variants of [`ContentCoding`].
     compression: [CompressionCounters; ContentCoding::COUNT],
 }
@@ -423,8 +423,9 @@ pub(crate) struct CompressionCounters {
 
 impl NodeMetrics {
     pub fn new(metrics: &Arc<Metrics>) -> Self {
-        for code in REJECTION_CODES.iter() {
-            metrics.counter(&REJECTIONS, &[code]);
+        // Each counter starts at 0, so that the first occurrence of its code shows as an increase.
+        for code in ErrorCode::all() {
+            metrics.counter(&REJECTIONS, &[code.as_str()]);
         }
         Self {
             metrics: metrics.clone(),
@@ -453,8 +454,8 @@ impl NodeMetrics {
     }
 
     /// Counts a response that the node produced itself.
-    pub fn count_rejection(&self, code: &'static str) {
-        self.rejections.add(code, || self.metrics.counter(&REJECTIONS, &[code]));
+    pub fn count_rejection(&self, code: ErrorCode) {
+        self.rejections.add(code, || self.metrics.counter(&REJECTIONS, &[code.as_str()]));
     }
 
     pub(crate) fn compression(&self, coding: ContentCoding) -> &CompressionCounters {
@@ -559,7 +560,7 @@ mod tests {
             ServiceMetrics::new(&metrics, "inventory").count_retry(RetryResult::OverBudget);
             ListenerMetrics::new(&metrics, "main").count_refusal(ConnectionRefusal::Resources);
             LimitMetrics::new(&metrics, "partner", "local_only").shadow_deny.add(1);
-            NodeMetrics::new(&metrics).count_rejection("E4290");
+            NodeMetrics::new(&metrics).count_rejection(ErrorCode::LimitExceeded);
         }
         for (family, values) in [
             (&HTTP_RESPONSES, &["stock", "200"][..]),

@@ -96,7 +96,7 @@ pub(crate) fn encode_unreadable_line(policy: &AccessLogPolicy, line: &Unreadable
         if let Some(status) = line.cause.status {
             to.number("http.response.status_code", status.as_u16());
         }
-        to.own("error_code", Some(line.cause.code));
+        to.own("error_code", Some(line.cause.code.as_str()));
         to.own("reason", Some(line.cause.reason));
         to.number("shoal.count", line.count);
         to.text("client.address", line.client_ip.map(|address| address.to_string()).as_deref());

@@ -2,7 +2,7 @@ use super::*;
 use std::net::Ipv4Addr;
 
 const CAUSE: UnreadableCause =
-    UnreadableCause { status: Some(StatusCode::BAD_REQUEST), code: "E4000", reason: "because", proto: "HTTP/1.1" };
+    UnreadableCause { status: Some(StatusCode::BAD_REQUEST), code: ErrorCode::MalformedRequest, reason: "because", proto: "HTTP/1.1" };
 
 fn from(number: u32) -> IpAddr {
     Ipv4Addr::from(number).into()
@@ -12,7 +12,7 @@ fn from(number: u32) -> IpAddr {
 fn a_flood_from_one_address_is_logged_once_and_then_every_ten_seconds() {
     let (mut kinds, start) = (UnreadableCounts::default(), Instant::now());
     let at = |second| start + Duration::from_secs(second);
-    let other = UnreadableCause { code: "E4310", ..CAUSE };
+    let other = UnreadableCause { code: ErrorCode::HeadTooLarge, ..CAUSE };
     assert!(kinds.count(from(1), CAUSE, at(0)));
     assert!(kinds.count(from(1), other, at(0)));
     assert!(kinds.count(from(2), CAUSE, at(0)));

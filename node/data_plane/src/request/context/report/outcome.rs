@@ -2,11 +2,7 @@
 
 use super::{EndedRequest, RequestReport};
 use crate::{
-    request::{
-        Rejection,
-        rejection::{CALLER_GONE, ResponseCut},
-        send::forward::Attempts,
-    },
+    request::send::forward::Attempts,
     telemetry::{
         metrics::Unrouted,
         otlp::GrpcStatus,
@@ -15,7 +11,7 @@ use crate::{
     },
 };
 use api::outcomes::SubjectKind;
-use config::{KeyPart, RouteAction};
+use config::{ErrorClass, ErrorCode, KeyPart, RouteAction};
 use http::{HeaderMap, Method, StatusCode, header};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -34,9 +30,9 @@ impl RequestReport {
             (Some(code), ..) if self.has_asked_for(code, attempts) => Outcome::Refused,
             (_, Some(own), _) if Outcome::of_status(own.as_u16()) == Outcome::Failed => Outcome::Failed,
             (_, Some(_), _) => Outcome::Refused,
-            (Some(code), ..) if code == ResponseCut::Drained.code() => of_status,
+            (Some(ErrorCode::CutByShutdown), ..) => of_status,
             // The caller has ended the response, perhaps because it has stalled.
-            (Some(code), ..) if code.starts_with("E4") && of_status != Outcome::Failed => Outcome::Refused,
+            (Some(code), ..) if code.class() == ErrorClass::Caller && of_status != Outcome::Failed => Outcome::Refused,
             (Some(_), ..) => Outcome::Failed,
             (.., Some(status)) => status.failure().map_or(Outcome::Refused, |_| Outcome::Failed),
             _ if is_fixed => Outcome::Served,
@@ -46,9 +42,9 @@ impl RequestReport {
     }
 
     /// Whether the caller has brought about an error with a 5xx: by `only-if-cached`, its own deadline, or the address of a login's callback.
-    fn has_asked_for(&self, code: &str, attempts: &Attempts) -> bool {
-        code == Rejection::NotCached.code()
-            || code == Rejection::DeadlinePassed.code() && attempts.has_callers_deadline
+    fn has_asked_for(&self, code: ErrorCode, attempts: &Attempts) -> bool {
+        code == ErrorCode::NotCached
+            || code == ErrorCode::TotalTimeout && attempts.has_callers_deadline
             || self.rules.as_ref().is_some_and(|rules| rules.is_login_error_relayed)
     }
 
@@ -127,7 +123,7 @@ impl RequestReport {
             return format!("{status}, {code} {}{}", self.rejection_title, of_provider.or_else(of_limit).unwrap_or_default());
         }
         match (self.error_code, attempts.grpc_error().map(GrpcStatus::name), self.oauth_error) {
-            (Some(CALLER_GONE), ..) => format!("the caller gives up before {endpoint} has answered in full"),
+            (Some(ErrorCode::CallerGone), ..) => format!("the caller gives up before {endpoint} has answered in full"),
             (Some(_), ..) => format!("the response of {endpoint} breaks off"),
             (_, Some(name), _) => format!("{endpoint} ends the gRPC call with {name}"),
             (.., Some(error)) => format!("{status}, {error}"),

@@ -1,12 +1,8 @@
 //! Reports slow and refused requests to the list of current problems that the node shows to operators.
 
 use super::{EndedRequest, RequestReport};
-use crate::{
-    request::Rejection,
-    request::rejection::LoginRefusal,
-    telemetry::{metrics::SETTING_REFUSALS, problems::requests::Symptom, recent_requests::RequestOutcome},
-};
-use config::format_duration;
+use crate::telemetry::{metrics::SETTING_REFUSALS, problems::requests::Symptom, recent_requests::RequestOutcome};
+use config::{ErrorCode, format_duration};
 use std::time::Duration;
 
 /// The status of a request whose caller has not waited for the response.
@@ -37,14 +33,13 @@ pub(super) fn count(report: &RequestReport, ended: &EndedRequest<'_>, outcome: &
     if let Some(processor) = rules.and_then(|rules| rules.failed_processor()) {
         count(Symptom::ProcessorFailure, processor, &|| rules.and_then(|rules| rules.processor_error.clone()).unwrap_or_default());
     }
-    let is_login = |refusal| report.error_code == Some(Rejection::Login(refusal).code());
-    if is_login(LoginRefusal::Unavailable) || is_login(LoginRefusal::Invalid) {
+    if let Some(code @ (ErrorCode::LoginUnavailable | ErrorCode::InvalidLoginRequest)) = report.error_code {
         let host = report.authority.as_ref().and_then(|host| host.to_str().ok()).unwrap_or_default();
         // Anybody can write an error into the address of the callback, so its text is left to `shoal requests`.
         if rules.is_some_and(|rules| rules.is_login_error_relayed) {
             count(Symptom::LoginRefusal, host, &|| "the browser has come back with an error".into());
         } else {
-            let symptom = if is_login(LoginRefusal::Invalid) { Symptom::LoginRefusal } else { Symptom::LoginFailure };
+            let symptom = if code == ErrorCode::InvalidLoginRequest { Symptom::LoginRefusal } else { Symptom::LoginFailure };
             count(symptom, host, &|| rules.and_then(|rules| rules.login.clone()).unwrap_or_default());
         }
     }

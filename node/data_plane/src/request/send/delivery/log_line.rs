@@ -14,6 +14,7 @@ use crate::{
         traces::{SpanId, Trace},
     },
 };
+use config::ErrorCode;
 use http::{HeaderName, StatusCode, header};
 use std::{net::Ipv4Addr, time::Duration};
 
@@ -21,7 +22,7 @@ use std::{net::Ipv4Addr, time::Duration};
 pub(super) struct EndedAttempt {
     /// The status of the service's response to the queued message, or else that of the error that shoal would have sent a caller.
     pub(super) status: StatusCode,
-    pub(super) error_code: Option<&'static str>,
+    pub(super) error_code: Option<ErrorCode>,
     pub(super) bytes_out: u64,
     pub(super) duration: Duration,
     pub(super) attempts: Attempts,
@@ -64,7 +65,7 @@ impl Delivery {
             query: None,
             route: Some(self.live.route.route.id.as_str()),
             status,
-            error_code,
+            error_code: error_code.map(ErrorCode::as_str),
             bytes_in: message.body.len() as u64,
             bytes_out,
             duration,

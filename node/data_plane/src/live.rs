@@ -10,7 +10,6 @@ pub mod current_snapshot;
 pub mod drain;
 pub mod endpoint_watch;
 pub mod failed_handshakes;
-pub(crate) mod full_addresses;
 pub mod grpc_methods;
 pub(crate) mod grpc_reflection;
 pub mod listeners;

@@ -11,6 +11,7 @@ pub mod events;
 pub mod hints;
 pub mod histogram;
 pub mod log;
+pub mod log_throttle;
 pub mod metrics;
 mod node_stats;
 pub mod otlp;

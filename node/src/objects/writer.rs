@@ -11,7 +11,7 @@ use cluster::{
 use data_plane::{
     membership::cluster_node::ClusterNode,
     outbound::kubernetes::{ApiSession, KubernetesApi},
-    telemetry::{Telemetry, log, metrics::KUBERNETES_WRITES},
+    telemetry::{Telemetry, log, log_throttle::LogThrottle, metrics::KUBERNETES_WRITES},
 };
 use futures_util::future::join_all;
 use http::Method;
@@ -48,7 +48,7 @@ struct Queue {
     writes: VecDeque<Write>,
     /// The keys of the Kubernetes objects whose writes wait or are being sent.
     keys: HashSet<ObjectKey>,
-    logged_at: Option<Instant>,
+    failure_log: LogThrottle<{ LOG_PAUSE.as_secs() }>,
 }
 
 impl Writer {
@@ -110,10 +110,7 @@ impl Writer {
                     (WriteResult::Outdated, "outdated")
                 }
                 Err(error) => {
-                    let now = world.now();
-                    let mut queue = self.queue();
-                    if queue.logged_at.is_none_or(|at| now.saturating_duration_since(at) >= LOG_PAUSE) {
-                        queue.logged_at = Some(now);
+                    if self.queue().failure_log.admit(world.now()).is_some() {
                         log::write_line(format_args!("kubernetes: {} cannot be written, and is tried again: {error}", write.key));
                     }
                     (WriteResult::Failed, "failed")

@@ -1,8 +1,11 @@
 //! Counts open connections: in total, for each listener and for each address. Counts change when a connection opens or closes, never for a
 //! request.
 
-use super::full_addresses::FullAddressLog;
-use crate::{live::listeners::LiveListener, protocol::caller_address::address_key, telemetry::metrics::ConnectionRefusal};
+use crate::{
+    live::listeners::LiveListener,
+    protocol::caller_address::address_key,
+    telemetry::{log, log_throttle::LogThrottle, metrics::ConnectionRefusal},
+};
 use cluster::{World, lock};
 use std::{
     collections::HashMap,
@@ -11,7 +14,11 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
+    time::{Duration, Instant},
 };
+
+/// The minimum time between two log lines about the limit per address, across all addresses.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The maximum numbers of connections.
 #[derive(Clone, Copy)]
@@ -29,7 +36,7 @@ pub struct ConnectionCounts {
     total: AtomicUsize,
     /// The number of open connections by address. Addresses without any are removed, so it has at most `total` entries.
     addresses: Mutex<HashMap<AddressKey, usize>>,
-    full_addresses: FullAddressLog,
+    full_address_log: Mutex<LogThrottle<{ LOG_INTERVAL.as_secs() }>>,
     /// Requests that a panic has ended.
     panics: AtomicU64,
 }
@@ -75,6 +82,20 @@ impl ConnectionCounts {
         self.total.load(Relaxed)
     }
 
+    /// Logs a connection that the limit per address has refused. Behind a load balancer that hides client addresses, this limit refuses all
+    /// callers, and they see only a closed connection.
+    fn log_full_address(&self, address: IpAddr, limit: usize, now: Instant) {
+        let Some(unlogged) = lock(&self.full_address_log).admit(now) else { return };
+
+        let address = address.to_canonical();
+        let network = if address.is_ipv6() { "the /64 network of " } else { "" };
+        let others = if unlogged > 0 { format!(" ({unlogged} more of any address since the last such line)") } else { String::new() };
+        log::write_line(format_args!(
+            "connections: {network}{address} has {limit} open, and a further one was refused{others}; raise max_connections_per_address \
+             of [node], or name the address in trusted_proxies if it is a proxy that sets X-Forwarded-For"
+        ));
+    }
+
     fn addresses(&self) -> MutexGuard<'_, HashMap<AddressKey, usize>> {
         lock(&self.addresses)
     }
@@ -88,7 +109,7 @@ impl CountedConnection {
         let count = addresses.entry(key).or_insert(0);
         if *count >= limit {
             drop(addresses);
-            self.counts.full_addresses.refused(address, limit, world.now());
+            self.counts.log_full_address(address, limit, world.now());
             return Err(ConnectionRefusal::AddressFull);
         }
         *count += 1;

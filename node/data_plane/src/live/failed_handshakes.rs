@@ -2,6 +2,7 @@
 //!
 //! Any caller can make a handshake fail, so both the memory and the number of log lines are bounded.
 
+use crate::telemetry::log_throttle::LogThrottle;
 use std::{
     collections::VecDeque,
     net::SocketAddr,
@@ -25,8 +26,8 @@ pub struct FailedHandshake {
 pub struct FailedHandshakes {
     /// The most recent failed handshakes, the oldest first.
     recent: VecDeque<FailedHandshake>,
-    /// The reasons of failed TLS handshakes that were logged recently, each with the time of its log line.
-    logged: Vec<(String, Instant)>,
+    /// The reasons of failed TLS handshakes that were logged last. A slot is free for any reason once its interval is over.
+    logged: [(String, LogThrottle<{ LOG_INTERVAL.as_secs() }>); FAILURES_MAX],
 }
 
 impl FailedHandshakes {
@@ -40,12 +41,18 @@ impl FailedHandshakes {
 
     /// Returns whether a failure with this reason is logged now.
     pub(crate) fn may_log(&mut self, reason: &str, now: Instant) -> bool {
-        self.logged.retain(|(_, at)| now < *at + LOG_INTERVAL);
-        if self.logged.len() == FAILURES_MAX || self.logged.iter().any(|(logged, _)| logged == reason) {
+        if self.logged.iter().any(|(logged, throttle)| logged == reason && throttle.is_exhausted(now)) {
             return false;
         }
-        self.logged.push((reason.to_owned(), now));
-        true
+
+        for (logged, throttle) in &mut self.logged {
+            if throttle.admit(now).is_some() {
+                reason.clone_into(logged);
+                return true;
+            }
+        }
+
+        false
     }
 
     pub fn recent(&self) -> impl Iterator<Item = &FailedHandshake> {

@@ -43,7 +43,7 @@ mod known_peers;
 mod limit_messages;
 mod load_messages;
 mod lock_out;
-mod log_throttle;
+mod log_filter;
 mod member_log;
 mod metrics;
 mod missing_peers;
@@ -124,7 +124,7 @@ use departed_peers::DepartedPeers;
 pub use join_options::JoinOptions;
 use limit_messages::MessageRoutes;
 pub(crate) use limit_messages::RemoteDecisionResult;
-use log_throttle::LogThrottle;
+use log_filter::LogFilter;
 use member_log::MemberReport;
 pub use record_sync::Confirmations;
 use record_sync::RecordSync;
@@ -227,7 +227,7 @@ pub struct ClusterNode {
     seek_now: Notify,
     /// The parts of the node that the cluster's tasks use. Unset until the node has started.
     environment: OnceLock<MemberEnvironment>,
-    log_throttle: Mutex<LogThrottle>,
+    log_filter: Mutex<LogFilter>,
     renewals: AtomicU64,
     exclusions: Mutex<Exclusions>,
     /// Whether an operator has made this node ready although the cluster refuses it.
@@ -377,7 +377,7 @@ impl ClusterNode {
             keyring_mismatch: Notify::new(),
             seek_now: Notify::new(),
             environment: OnceLock::new(),
-            log_throttle: Mutex::default(),
+            log_filter: Mutex::default(),
             renewals: AtomicU64::new(0),
             exclusions: Mutex::default(),
             is_exclusion_overridden: AtomicBool::new(false),
@@ -461,7 +461,7 @@ impl ClusterNode {
     }
 
     /// Logs a line on standard error. The same line `about` the same thing is logged once a minute, and the total is limited: see
-    /// [`LogThrottle`].
+    /// [`LogFilter`].
     fn log(&self, about: &str, line: &str) {
         self.log_as(about, line, line);
     }
@@ -469,7 +469,7 @@ impl ClusterNode {
     /// Logs a line that contains changing values, such as counts. Repeats are suppressed as in [`Self::log`], but are recognised by `gist`,
     /// a text that stays the same, instead of by the whole line.
     fn log_as(&self, about: &str, gist: &str, line: &str) {
-        let admitted = lock(&self.log_throttle).admit(about, gist, self.world.now());
+        let admitted = lock(&self.log_filter).admit(about, gist, self.world.now());
         let Some(suppressed) = admitted else { return };
         let more = if suppressed > 0 { format!(" ({suppressed} earlier lines were suppressed)") } else { String::new() };
         log::write_line(format_args!("cluster: {line}{more}"));

@@ -2,6 +2,7 @@
 //!
 //! An outage is logged when it begins or changes its kind, at most once a minute for each kind, and when it ends.
 
+use crate::telemetry::log_throttle::LogThrottle;
 use std::time::{Duration, Instant};
 
 /// The minimum time between two log lines about the same kind of failure of one server.
@@ -19,18 +20,17 @@ pub(crate) enum FailureKind {
 pub(crate) struct FailureLog {
     /// The failure that was last reported to operators. `None` after a recovery was reported.
     reported: Option<FailureKind>,
-    /// When each `FailureKind` was last logged, indexed by the kind.
-    reported_at: [Option<Instant>; 2],
+    /// Indexed by `FailureKind`.
+    throttles: [LogThrottle<{ QUIET.as_secs() }>; 2],
 }
 
 impl FailureLog {
     /// Records a failed request to a server, and returns whether to log it. It is logged only if its kind differs from that of the outage
     /// being reported, and at most once per `QUIET` for each kind.
     pub(crate) fn failed(&mut self, kind: FailureKind, now: Instant) -> bool {
-        let at = &mut self.reported_at[kind as usize];
-        let is_due = self.reported != Some(kind) && at.is_none_or(|at| now.saturating_duration_since(at) >= QUIET);
+        let is_due = self.reported != Some(kind) && self.throttles[kind as usize].admit(now).is_some();
         if is_due {
-            (self.reported, *at) = (Some(kind), Some(now));
+            self.reported = Some(kind);
         }
         is_due
     }

@@ -15,6 +15,7 @@ use crate::telemetry::{
     answer_counts::RouteAnswers,
     events::{Event, EventKind},
     log,
+    log_throttle::LogThrottle,
     metrics::QUEUE_MESSAGES,
 };
 use api::queues::Books;
@@ -104,7 +105,7 @@ pub struct QueueStatus {
     pub last_error: Option<(SystemTime, String)>,
     /// What the service has answered to deliveries of the queue's messages since the start.
     pub answers: RouteAnswers,
-    logged: Option<Instant>,
+    error_log: LogThrottle<{ LOG_INTERVAL.as_secs() }>,
 }
 
 #[derive(Clone, Copy, Default, Debug)]
@@ -309,9 +310,7 @@ impl Queue {
         // Part of it may be a text from a broker.
         let text: String = text.replace(char::is_control, " ").chars().take(ERROR_LENGTH_MAX).collect();
         let mut status = self.status();
-        let now = self.world.now();
-        if status.logged.is_none_or(|logged| now - logged >= LOG_INTERVAL) {
-            status.logged = Some(now);
+        if status.error_log.admit(self.world.now()).is_some() {
             log::write_line(format_args!("queue {}: {text}", self.name));
         }
         status.last_error = Some((self.world.wall_time(), text));

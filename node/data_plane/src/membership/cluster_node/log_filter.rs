@@ -1,6 +1,7 @@
 //! Limits repeated log lines about the cluster. Any program that can reach the port for peers can cause errors as often as it connects,
 //! and must not fill the log.
 
+use crate::telemetry::log_throttle::LogThrottle;
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -13,35 +14,25 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const LINES_MAX: usize = 100;
 
 #[derive(Default)]
-pub(super) struct LogThrottle {
+pub(super) struct LogFilter {
     /// The last log line about each subject, and when it was logged. Bounded by `LINES_MAX` for each interval.
     lines: BTreeMap<String, (String, Instant)>,
-    /// When the current interval of log throttling began, and how many lines were logged in it.
-    span: Option<(Instant, usize)>,
-    suppressed: usize,
+    throttle: LogThrottle<{ INTERVAL.as_secs() }, LINES_MAX>,
 }
 
-impl LogThrottle {
+impl LogFilter {
     /// Returns `None` if the log line is to be suppressed. Otherwise returns how many lines were dropped since the last one because there
     /// were too many.
-    pub(super) fn admit(&mut self, about: &str, line: &str, now: Instant) -> Option<usize> {
+    pub(super) fn admit(&mut self, about: &str, line: &str, now: Instant) -> Option<u64> {
         if self.lines.get(about).is_some_and(|(before, at)| before == line && now.saturating_duration_since(*at) < INTERVAL) {
             return None;
         }
-        let (began, lines) = match self.span {
-            Some((began, lines)) if now.saturating_duration_since(began) < INTERVAL => (began, lines),
-            _ => {
-                self.lines.retain(|_, (_, at)| now.saturating_duration_since(*at) < INTERVAL);
-                (now, 0)
-            }
-        };
-        if lines == LINES_MAX {
-            self.suppressed += 1;
-            return None;
-        }
-        self.span = Some((began, lines + 1));
+
+        let suppressed = self.throttle.admit(now)?;
+
+        self.lines.retain(|_, (_, at)| now.saturating_duration_since(*at) < INTERVAL);
         self.lines.insert(about.to_string(), (line.to_string(), now));
-        Some(std::mem::take(&mut self.suppressed))
+        Some(suppressed)
     }
 }
 
@@ -52,7 +43,7 @@ mod tests {
 
     #[test]
     fn the_same_line_is_logged_once_a_minute() {
-        let (mut throttle, start) = (LogThrottle::default(), Instant::now());
+        let (mut filter, start) = (LogFilter::default(), Instant::now());
         let table = [
             (0, "a", "lost", Some(0)),
             (1, "a", "lost", None),
@@ -64,18 +55,18 @@ mod tests {
             (64, "a", "lost", Some(0)),
         ];
         for (second, about, line, expected) in table {
-            assert_eq!(throttle.admit(about, line, start + Duration::from_secs(second)), expected, "{about} {line} at {second}");
+            assert_eq!(filter.admit(about, line, start + Duration::from_secs(second)), expected, "{about} {line} at {second}");
         }
     }
 
     #[test]
     fn at_most_a_hundred_lines_are_logged_in_a_minute() {
-        let (mut throttle, start) = (LogThrottle::default(), Instant::now());
-        let lines = (0..10_000).filter(|n| throttle.admit(&format!("peer {n}"), "no", start + Duration::from_millis(*n)).is_some());
+        let (mut filter, start) = (LogFilter::default(), Instant::now());
+        let lines = (0..10_000).filter(|n| filter.admit(&format!("peer {n}"), "no", start + Duration::from_millis(*n)).is_some());
         assert_eq!(lines.count(), LINES_MAX);
-        assert_eq!(throttle.lines.len(), LINES_MAX);
-        assert_eq!(throttle.admit("disk", "full", start + INTERVAL), Some(9_900));
-        assert_eq!(throttle.admit("disk", "gone", start + INTERVAL), Some(0));
-        assert!(throttle.lines.len() <= LINES_MAX + 1, "{}", throttle.lines.len());
+        assert_eq!(filter.lines.len(), LINES_MAX);
+        assert_eq!(filter.admit("disk", "full", start + INTERVAL), Some(9_900));
+        assert_eq!(filter.admit("disk", "gone", start + INTERVAL), Some(0));
+        assert!(filter.lines.len() <= LINES_MAX + 1, "{}", filter.lines.len());
     }
 }

@@ -30,12 +30,14 @@ pub struct ReleasedData {
     folder: TempDir,
     /// Addresses that the node knows, and the servers of the test that answer there.
     stand_ins: Vec<(SocketAddr, SocketAddr)>,
+    /// The clocks of all its nodes run from this moment, so that they agree.
+    begun: Instant,
 }
 
 impl ReleasedData {
     pub fn of_format(format: u32) -> Self {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("released/format-{format}"));
-        Self { source, folder: tempfile::tempdir().expect("a folder"), stand_ins: Vec::new() }
+        Self { source, folder: tempfile::tempdir().expect("a folder"), stand_ins: Vec::new(), begun: Instant::now() }
     }
 
     /// Lets the node reach `server` when it calls this port of loopback.
@@ -55,6 +57,16 @@ impl ReleasedData {
         text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).unwrap_or_else(|| panic!("no {name}")).to_string()
     }
 
+    /// Where a file or folder of this name lies in the nodes' folder.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    /// Copies one of its files or folders into the nodes' folder, under the name `to`.
+    pub fn copy(&self, name: &str, to: &str) {
+        copy_entry(&self.source.join(name), &self.path(to)).expect("a copy");
+    }
+
     fn state_dir(&self) -> PathBuf {
         self.folder.path().join("state")
     }
@@ -72,7 +84,7 @@ impl ReleasedData {
     /// Starts a node from the state directory, with the clock set to `seconds` since 1970, so that none of the stored data has expired.
     pub async fn start_at(&self, seconds: u64) -> Gateway {
         copy_folder(&self.source.join("state"), &self.state_dir()).expect("a copy");
-        self.start(&self.configuration(), UNIX_EPOCH + Duration::from_secs(seconds)).await
+        self.start(&self.configuration(), seconds).await
     }
 
     /// Restores the backup into an empty folder, and starts a node from it today.
@@ -86,7 +98,7 @@ impl ReleasedData {
         let [backup, passphrase, file] =
             [self.source.join("backup"), self.source.join("passphrase"), self.file()].map(|it| it.display().to_string());
         printed(&shoal(&["restore", &backup, "-c", &file, "--passphrase-file", &passphrase], &[("TOKEN", TOKEN)], "").await);
-        self.start(&self.configuration(), UNIX_EPOCH + Duration::from_secs(seconds)).await
+        self.start(&self.configuration(), seconds).await
     }
 
     /// Starts a node from the state directory of a pod. It reaches no API server, and its Gateways listen at this address.
@@ -113,7 +125,7 @@ impl ReleasedData {
              [kubernetes]\nserver = 'http://127.0.0.1:25798'\ntoken = 'pod.token'\n{settings}",
             self.state_dir()
         );
-        self.start(&text, UNIX_EPOCH + Duration::from_secs(seconds)).await
+        self.start(&text, seconds).await
     }
 
     /// Runs a `shoal` command against the node's admin API, and returns its output. Panics unless it exits with one of `exit_codes`.
@@ -132,33 +144,50 @@ impl ReleasedData {
         self.folder.path().join("shoal.toml")
     }
 
-    async fn start(&self, text: &str, wall: SystemTime) -> Gateway {
+    async fn start(&self, text: &str, seconds: u64) -> Gateway {
         if self.source.join("site").exists() {
             copy_folder(&self.source.join("site"), &self.folder.path().join("site")).expect("a copy");
         }
-        let world = LonelyWorld { real: crate::world(), begun: Instant::now(), wall, stand_ins: self.stand_ins.clone() };
-        let gateway = read_as(&self.file(), text, &[]).unwrap_or_else(|problems| panic!("{problems}"));
-        let variables = [("TOKEN", TOKEN.to_string()), ("BILLING", format!("http://127.0.0.1:{BILLING_PORT}"))];
-        let environment = Arc::new(variables.map(|(name, value)| (name.to_string(), value)).into());
-        let started = node::start_with_options(Arc::new(world), gateway, StartOptions { environment, ..StartOptions::default() }).await;
-        let node = Gateway::of(started.unwrap_or_else(|error| panic!("{error}")));
+
+        let node = self.launch(text, seconds, StartOptions::default()).await;
         // It waits some seconds for the peers that it remembers.
         eventually("the node to be ready", async || is_ready(node.main()).await).await;
         node
     }
+
+    /// Starts a node of this configuration with the clock set to `seconds` since 1970, and does not wait until it is ready.
+    pub async fn launch(&self, text: &str, seconds: u64, options: StartOptions) -> Gateway {
+        let wall = UNIX_EPOCH + Duration::from_secs(seconds);
+        let world = LonelyWorld { real: crate::world(), begun: self.begun, wall, stand_ins: self.stand_ins.clone() };
+        let gateway = read_as(&self.file(), text, &[]).unwrap_or_else(|problems| panic!("{problems}"));
+
+        // The variables that the stored documents name.
+        let variables = [
+            ("TOKEN", TOKEN.to_string()),
+            ("BILLING", format!("http://127.0.0.1:{BILLING_PORT}")),
+            ("GATEWAY_SECRET", "throw-away-secret".to_string()),
+        ];
+        let environment = Arc::new(variables.map(|(name, value)| (name.to_string(), value)).into());
+
+        let started = node::start_with_options(Arc::new(world), gateway, StartOptions { environment, ..options }).await;
+        Gateway::of(started.unwrap_or_else(|error| panic!("{error}")))
+    }
+}
+
+fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
+    if from.is_dir() {
+        return copy_folder(from, to);
+    }
+
+    fs::copy(from, to)?;
+    fs::set_permissions(to, fs::Permissions::from_mode(0o600))
 }
 
 fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let copy = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy_folder(&entry.path(), &copy)?;
-        } else {
-            fs::copy(entry.path(), &copy)?;
-            fs::set_permissions(&copy, fs::Permissions::from_mode(0o600))?;
-        }
+        copy_entry(&entry.path(), &to.join(entry.file_name()))?;
     }
     Ok(())
 }

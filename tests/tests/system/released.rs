@@ -3,6 +3,7 @@
 mod format_3;
 mod format_4;
 mod format_5;
+mod format_6;
 
 use shoal_tests::{
     released::ReleasedData,

@@ -39,11 +39,11 @@ copy_programs() {
     cp "$built/shoal" "$built/shoal-sim" "$SHOAL_CI_PROGRAMS"
 }
 
-# Earlier releases, out of the history: a test upgrades a cluster of the previous one, and one has a member from before documents.
+# Earlier releases, out of the history: tests upgrade a cluster of the previous one, and others have a member from before documents.
 # Much of a build takes one processor, so they are built side by side.
 released() {
     local failed=0
-    bash .ci/run release 6362f68b &
+    bash .ci/run release 0e7c7ca9 &
     bash .ci/run release 63ca578 || failed=$?
     wait $! || failed=$?
     return "$failed"

@@ -111,8 +111,8 @@ installed() {
     done
     deploy/release.sh --from "$release/programs" --quick "$release" >/dev/null
     mkdir "$release/previous"
-    git archive 6362f68b deploy | tar --extract --directory "$release/previous"
-    strip -o "$release/previous/shoal" "$target/released-6362f68b/shoal"
+    git archive 0e7c7ca9 deploy | tar --extract --directory "$release/previous"
+    strip -o "$release/previous/shoal" "$target/released-0e7c7ca9/shoal"
     "${as[@]}" "$(command -v python3)" -B tests/installed/journey.py "$release" "$@"
 }
 

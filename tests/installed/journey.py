@@ -112,13 +112,13 @@ def an_upgrade_keeps_an_edited_configuration(machine, release):
         cp previous/deploy/debian/shoal.toml tree/etc/shoal
         cp previous/deploy/shoal-backup.* tree/usr/lib/systemd/system
         grep -v ^DynamicUser= previous/deploy/shoal.service > tree/usr/lib/systemd/system/shoal.service
-        sed -i 's/^Version:.*/Version: 0.4.0/' tree/DEBIAN/control
+        sed -i 's/^Version:.*/Version: 0.5.0/' tree/DEBIAN/control
         rm tree/DEBIAN/md5sums tree/usr/bin/shoal-sim
         dpkg-deb -Znone --build tree previous.deb && apt install ./previous.deb""")
     machine.configure(KEYS + QUICK.format("one"))
     machine.run("systemctl start shoal")
     until("the previous release", lambda: status_of("wrong", machine.in_network) == 401)
-    # That node has no state to back up.
+    # Without the first command, a backup: this machine has no passphrase yet.
     machine.run(manual("upgrading.md", "Upgrade and downgrade").split("\n", 1)[1])
     a_key_outlives_restarts(machine)
     machine.run(manual("backups.md", "Every night with systemd"))

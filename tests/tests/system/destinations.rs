@@ -255,8 +255,9 @@ async fn a_service_is_treated_alike_however_it_is_reached() {
 
 /// Its `explain` knows no drained service, which would differ with every setting.
 #[tokio::test]
-async fn the_comparison_finds_the_faults_of_the_previous_release() {
-    let found = differences(&Release::previous(), 251, false).await;
+#[ignore = "it needs the build of a third release, and `.ci/run all` runs it"]
+async fn the_comparison_finds_the_faults_of_an_earlier_release() {
+    let found = differences(&Release::with_known_faults(), 251, false).await;
     let alike: Vec<_> = SETTINGS.iter().map(|setting| setting.name).filter(|name| !found.contains_key(name)).collect();
     // It has no exchange, which is therefore not tried.
     assert_eq!(alike, ["exchange", "head"], "{found:#?}");

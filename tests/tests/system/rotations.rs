@@ -102,15 +102,38 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn beside_a_node_of_the_previous_release_both_commands_refuse() {
+async fn beside_a_node_of_a_release_without_them_both_commands_refuse() {
     let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
     let [mut new, mut old] = [(211, "new"), (212, "old")].map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
     new.run(&current, &["cluster", "init"]).await;
     new.start(&current, None).await;
-    old.start(&Release::previous(), Some(&new.run(&current, &["cluster", "token"]).await)).await;
+    old.start(&Release::before_documents(), Some(&new.run(&current, &["cluster", "token"]).await)).await;
     until_says(&new, "status", "2 nodes").await;
     for line in ["cluster rotate token --yes", "cluster lock-out other --no-signer --yes"] {
         says(&new, line, 1, "the release of old is too old").await;
         says(&old, line, 1, "is too old for this command").await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_of_this_release_and_of_the_previous_one_follow_each_others_rotations_and_lock_outs() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [mut new, mut old, mut third] =
+        [(71, "new"), (72, "old"), (73, "third")].map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
+    let current = Release::current();
+    let previous = Release::previous();
+
+    new.run(&current, &["cluster", "init"]).await;
+    new.start(&current, None).await;
+    old.start(&previous, Some(&new.run(&current, &["cluster", "token"]).await)).await;
+    third.start(&previous, Some(&new.run(&current, &["cluster", "token"]).await)).await;
+    for node in [&new, &old] {
+        until_says(node, "status", "3 nodes").await;
+    }
+
+    says(&new, "cluster rotate hash --yes", 0, "is complete").await;
+    says(&old, "cluster rotate token --yes", 0, "is complete").await;
+
+    says(&new, "cluster lock-out third --yes", 0, "third is locked out at new, old").await;
+    eventually("third is not ready", async || !is_ready(third.main()).await).await;
 }

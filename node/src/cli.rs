@@ -59,6 +59,9 @@ mod users;
 mod version;
 mod versions;
 
+pub use error::meaning as explain_error;
+pub use help::grouped_command;
+
 use crate::{
     StartError,
     lifecycle::problem_counts::{ProblemCounts, count},
@@ -275,7 +278,7 @@ struct CliError {
 pub fn main(arguments: impl IntoIterator<Item = OsString>, mut environment: HashMap<String, String>, sockets: InheritedSockets) -> Exit {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let program = arguments.first().map_or("shoal".to_string(), |program| program.to_string_lossy().into_owned());
-    let mut command = without_empty(help::grouped_command(), &environment);
+    let mut command = without_empty(grouped_command(), &environment);
     let read = command.try_get_matches_from_mut(arguments).and_then(|matches| Cli::from_arg_matches(&matches));
     let cli = match read.map_err(|error| error.format(&mut command)) {
         Ok(cli) => cli,

@@ -74,7 +74,8 @@ fn help_for_unknown(code: &str) -> String {
     format!("use the `code` of the error response, such as {}", similar.join(", "))
 }
 
-fn meaning(code: &str) -> Option<&'static str> {
+/// Returns the explanation of a code of any kind, or `None` if there is no such code.
+pub fn meaning(code: &str) -> Option<&'static str> {
     all().find(|(known, _)| *known == code).map(|(_, text)| text).or_else(|| explain_code(code))
 }
 

@@ -26,7 +26,7 @@ pub(super) struct Args {
 /// The whole command line. clap has no headings for commands, so their list is part of the template.
 ///
 /// Scripts find the commands under `Commands:`, up to the next line that ends with a colon. So the titles of groups have none.
-pub(super) fn grouped_command() -> Command {
+pub fn grouped_command() -> Command {
     let command = Cli::command();
     let heading = command.get_styles().get_header();
     let literal = command.get_styles().get_literal();

@@ -2,6 +2,7 @@
 
 mod format_4;
 mod format_5;
+mod names;
 
 use shoal_tests::{
     Gateway,

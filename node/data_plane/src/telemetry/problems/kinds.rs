@@ -31,6 +31,11 @@ macro_rules! kinds {
                 };
                 KindFacts { name, severity, delay: Duration::from_secs(delay), title, next }
             }
+
+            /// Returns the facts of every kind.
+            pub fn all_facts() -> Vec<KindFacts> {
+                vec![$(Self::$kind.facts(),)*]
+            }
         }
     };
 }

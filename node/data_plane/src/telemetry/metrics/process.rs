@@ -66,7 +66,7 @@ impl PressureMetrics {
     }
 }
 
-/// Returns the resident memory in bytes, from the line `VmRSS:    12345 kB`. `statm` has it in pages, whose size varies.
+/// Returns the resident memory in bytes, from the line `VmRSS: 12345 kB`. `statm` has it in pages, whose size varies.
 fn resident(status: &[u8]) -> Option<u64> {
     let line = std::str::from_utf8(status).ok()?.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
